@@ -3,7 +3,7 @@
 use super::State;
 use nix::errno::Errno;
 use objects::Timestamp;
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub(crate) struct Fitness {
     /// Why the node is not ready.
     pub(crate) fault: Option<String>,
     pub(crate) is_full: bool,
+    /// The addresses that the node reports, if they are not the configured ones.
+    pub(crate) moved_to: Option<Vec<String>>,
 }
 
 /// Whether a working clock can show this time.
@@ -56,14 +58,48 @@ fn inspect(dir: &Path, addresses: &[String]) -> Fitness {
         )
     });
     let free = nix::sys::statvfs::statvfs(dir).map(|stat| stat.blocks_free() * stat.fragment_size());
-    Fitness { fault: disk_fault(dir).or(of_address), is_full: free.is_ok_and(|bytes| bytes < FREE_BYTES_MIN) }
+    Fitness {
+        fault: disk_fault(dir).or(of_address),
+        is_full: free.is_ok_and(|bytes| bytes < FREE_BYTES_MIN),
+        moved_to: None,
+    }
+}
+
+/// Replaces each address that the host has lost with the one from which it reaches a master. `None` if there is no
+/// change, or no address is left.
+fn moved(configured: &[String], masters: &[SocketAddr]) -> Option<Vec<String>> {
+    // Connecting a UDP socket sends nothing.
+    let source_for = |master: &SocketAddr| {
+        let socket = UdpSocket::bind(if master.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(master).and_then(|()| socket.local_addr()).ok().map(|source| source.ip())
+    };
+    let current = |address: &String| {
+        if !lacks_address(address) {
+            return Some(address.clone());
+        }
+        let in_family = masters.iter().filter(|master| master.is_ipv6() == address.contains(':'));
+        in_family.filter_map(source_for).find(|source| !source.is_loopback()).map(|source| source.to_string())
+    };
+    Some(Vec::from_iter(configured.iter().filter_map(current))).filter(|now| !now.is_empty() && now != configured)
 }
 
 async fn look(state: &State) -> Fitness {
     let (dir, addresses) = (state.options.dir.clone(), state.options.node.addresses());
     let unknown =
-        Fitness { fault: Some("the check of the disk and the addresses did not finish".into()), is_full: false };
-    crate::tasks::off_thread(move || inspect(&dir, &addresses)).await.unwrap_or(unknown)
+        Fitness { fault: Some("the check of the disk and the addresses did not finish".into()), ..Fitness::default() };
+    let (is_encrypted, learned) = {
+        let cluster = &state.feed.lock().cluster;
+        (cluster.settings.encryption.phase >= mesh::Phase::Sending, crate::connection::candidates::learned(cluster))
+    };
+    let configured = state.options.network.iter().flat_map(|network| network.masters.iter().copied());
+    let masters = Vec::from_iter(configured.chain(learned.iter().filter_map(|master| master.parse().ok())));
+    let check = move || {
+        // The tunnel finds a node at any address.
+        let moved_to = if is_encrypted { moved(&addresses, &masters) } else { None };
+        let found = inspect(&dir, moved_to.as_ref().unwrap_or(&addresses));
+        Fitness { moved_to, ..found }
+    };
+    crate::tasks::off_thread(check).await.unwrap_or(unknown)
 }
 
 fn publish(state: &State, found: Fitness) {

@@ -35,6 +35,7 @@ pub(crate) struct State {
     events: Events,
     images: Arc<images::State>,
     proxy_ports: watch::Receiver<BTreeSet<u16>>,
+    feed: Arc<Mutex<crate::network::feed::Feed>>,
     /// The port of the monitoring pages, once it is open.
     pub(crate) metrics_port: OnceLock<u16>,
     /// The node's labels as the masters last told them.
@@ -55,6 +56,7 @@ impl State {
         events: Events,
         images: Arc<images::State>,
         proxy_ports: watch::Receiver<BTreeSet<u16>>,
+        feed: Arc<Mutex<crate::network::feed::Feed>>,
     ) -> State {
         State {
             labels: Mutex::default(),
@@ -68,6 +70,7 @@ impl State {
             events,
             images,
             proxy_ports,
+            feed,
             options,
             pods,
             worlds,
@@ -365,7 +368,7 @@ pub(crate) fn status(state: &State) -> Value {
         true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
         false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
     };
-    let internal = options.addresses().into_iter();
+    let internal = fitness.moved_to.unwrap_or_else(|| options.addresses()).into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
     addresses.push(json!({"type": "Hostname", "address": options.name}));
     let mut status = json!({
