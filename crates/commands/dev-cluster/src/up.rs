@@ -41,6 +41,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         service_network: String::new(),
         node_port_range: String::new(),
         load_balancer_pool: topology.load_balancer_pool(),
+        network_encryption: String::new(),
         manifests: None,
         backup: None,
         oidc: None,

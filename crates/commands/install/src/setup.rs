@@ -59,7 +59,7 @@ impl HostArgs {
 #[derive(clap::Args)]
 pub struct InitArgs {
     /// Use this configuration file instead of writing one.
-    #[arg(long, conflicts_with_all = ["HostArgs", "vip", "profile", "pod_network", "load_balancer_pool"])]
+    #[arg(long, conflicts_with_all = ["HostArgs", "vip", "profile", "pod_network", "load_balancer_pool", "encrypt_network"])]
     config: Option<PathBuf>,
     #[command(flatten)]
     host: HostArgs,
@@ -75,6 +75,9 @@ pub struct InitArgs {
     /// Addresses for LoadBalancer Services, such as 10.0.0.200-10.0.0.249.
     #[arg(long)]
     load_balancer_pool: Option<String>,
+    /// Encrypt the traffic between nodes with WireGuard. Workers can then run behind NAT.
+    #[arg(long)]
+    encrypt_network: bool,
 }
 
 #[derive(clap::Args)]
@@ -201,6 +204,9 @@ pub fn init(args: &InitArgs) -> Result<()> {
         if let Some(value) = value {
             draft.fields[key] = value.as_str().into();
         }
+    }
+    if args.encrypt_network {
+        draft.fields["networkEncryption"] = objects::encryption::WIREGUARD.into();
     }
     let create = || {
         draft.write(|config| {
@@ -384,8 +390,15 @@ mod tests {
             key_file: None,
             worker: true,
         };
-        let args =
-            InitArgs { config: None, host, vip: None, profile: None, pod_network: None, load_balancer_pool: None };
+        let args = InitArgs {
+            config: None,
+            host,
+            vip: None,
+            profile: None,
+            pod_network: None,
+            load_balancer_pool: None,
+            encrypt_network: false,
+        };
         DataDir::create(&path("data-worker")).unwrap().write("photo.jpg", "").unwrap();
         assert!(init(&args).is_err() && !path("data").exists() && !path("etc/worker.yaml").exists());
         std::fs::remove_file(path("data-worker/photo.jpg")).unwrap();

@@ -57,6 +57,10 @@ pub struct MasterConfig {
     /// init`. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub load_balancer_pool: String,
+    /// `wireguard` encrypts the traffic between nodes, and lets workers run behind NAT. Read by `balsa init`. Default:
+    /// `off`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub network_encryption: String,
     /// Directory with manifests, which this master applies when it starts and when a file changes. Default: `manifests` in
     /// `dataDir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -628,11 +632,12 @@ impl MasterConfig {
     }
 
     /// (field, key in the ConfigMap, value) of the network settings other than `podNetwork`.
-    fn network_fields(&self) -> [(&str, &str, &String); 3] {
+    fn network_fields(&self) -> [(&str, &str, &String); 4] {
         [
             ("serviceNetwork", network::SERVICE_CIDRS, &self.service_network),
             ("nodePortRange", network::NODE_PORT_RANGE, &self.node_port_range),
             ("loadBalancerPool", network::LOAD_BALANCER_POOL, &self.load_balancer_pool),
+            ("networkEncryption", objects::encryption::ENCRYPTION, &self.network_encryption),
         ]
     }
 
