@@ -86,7 +86,7 @@ impl Cluster {
         for file in CLONED.iter().filter(|file| self.data(worker).path(file).exists()) {
             std::fs::copy(self.data(worker).path(file), data.path(file))?;
         }
-        let address = self.topology.address(&name);
+        let address = self.topology.own_address(&name);
         let config = WorkerConfig {
             secondary_address: self.topology.ipv6_of(&address).and_then(|text| text.parse().ok()),
             address,

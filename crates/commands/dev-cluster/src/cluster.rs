@@ -81,7 +81,13 @@ fn wake_after(signal: Signal, activity: Activity) -> Option<Signal> {
 
 impl Cluster {
     /// The cluster of a folder, planned now if it is new.
-    pub(super) fn plan(dir: &Path, runtime: &str, profile: Option<&str>, family: Option<IpFamily>) -> Result<Cluster> {
+    pub(super) fn plan(
+        dir: &Path,
+        runtime: &str,
+        profile: Option<&str>,
+        family: Option<IpFamily>,
+        nat: Option<crate::nat::Nat>,
+    ) -> Result<Cluster> {
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let dir = dir.canonicalize()?;
         if let Some(cluster) = Cluster::known(&dir)? {
@@ -95,6 +101,12 @@ impl Cluster {
             if family.is_some_and(|family| family != cluster.topology.ip_family) {
                 bail!(
                     "the cluster in {} was created with a different --ip-family; run `balsa dev down` first",
+                    dir.display()
+                );
+            }
+            if nat.is_some() && nat != cluster.topology.nat {
+                bail!(
+                    "the cluster in {} was created with a different --nat; run `balsa dev down` first",
                     dir.display()
                 );
             }
@@ -124,6 +136,9 @@ impl Cluster {
             );
         }
         let (mode, runtime) = choose(runtime)?;
+        if nat.is_some() && (mode != Mode::Namespaces || runtime != "containerd") {
+            bail!("--nat requires root, network namespaces and the containerd runtime");
+        }
         if runtime == "containerd" && dir.to_string_lossy().contains([':', ',']) {
             bail!(
                 "--dir {}: overlay mounts do not support paths that contain ':' or ','; specify another directory",
@@ -137,7 +152,7 @@ impl Cluster {
         }
         let profile = profile.unwrap_or_default().to_string();
         let topology =
-            Topology { profile, ip_family: family.unwrap_or_default(), ..Topology::of(&dir, mode, &runtime) }
+            Topology { profile, ip_family: family.unwrap_or_default(), nat, ..Topology::of(&dir, mode, &runtime) }
                 .in_free_slot(|topology| match mode {
                     Mode::Namespaces => network::is_taken(topology),
                     Mode::Loopback => Ok(any_port_taken(topology.all_ports())),

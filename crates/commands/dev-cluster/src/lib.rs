@@ -15,6 +15,7 @@ mod down;
 mod images;
 mod leftovers;
 mod lock;
+mod nat;
 mod network;
 mod readiness;
 mod topology;
@@ -64,6 +65,9 @@ pub enum Verb {
         /// IP families of a new cluster's pods and Services. Defaults to ipv4.
         #[arg(long, value_enum)]
         ip_family: Option<topology::IpFamily>,
+        /// Put each worker of a new cluster behind its own NAT, and encrypt the network. Requires root.
+        #[arg(long, value_enum)]
+        nat: Option<nat::Nat>,
         /// File from which a new cluster's workers read their upstream DNS servers. Defaults to /etc/resolv.conf.
         #[arg(long, value_name = "FILE")]
         resolv_conf: Option<PathBuf>,
@@ -189,8 +193,8 @@ pub enum Verb {
 
 pub fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Up { masters, workers, master_disk, runtime, profile, ip_family, resolv_conf, dir } => {
-            up::up(&up::Asked { masters, workers, master_disk, profile, ip_family, resolv_conf }, &runtime, &dir)
+        Verb::Up { masters, workers, master_disk, runtime, profile, ip_family, nat, resolv_conf, dir } => {
+            up::up(&up::Asked { masters, workers, master_disk, profile, ip_family, nat, resolv_conf }, &runtime, &dir)
         }
         Verb::Status { dir, output } => status(&Cluster::open(&dir)?, output),
         Verb::Kill { name, signal, dir } => send(&dir, &name, signal),

@@ -32,7 +32,7 @@ pub fn supported() -> Result<()> {
     Ok(())
 }
 
-fn run(program: &str, words: &[&str], input: &str) -> Result<String> {
+pub(crate) fn run(program: &str, words: &[&str], input: &str) -> Result<String> {
     let mut child = Command::new(program)
         .args(words)
         .stdin(Stdio::piped())
@@ -49,7 +49,7 @@ fn run(program: &str, words: &[&str], input: &str) -> Result<String> {
 }
 
 /// `ip` with words that hold no blanks.
-fn ip(words: &str) -> Result<String> {
+pub(crate) fn ip(words: &str) -> Result<String> {
     run("ip", &words.split_whitespace().collect::<Vec<_>>(), "")
 }
 
@@ -58,11 +58,11 @@ pub fn namespace_path(namespace: &str) -> PathBuf {
 }
 
 /// Whether the namespace is there; the file without its mount is what a reboot leaves.
-fn exists(namespace: &str) -> Result<bool> {
+pub(crate) fn exists(namespace: &str) -> Result<bool> {
     Ok(runtime::mounts::any_below(&namespace_path(namespace))?)
 }
 
-fn make_namespace(namespace: &str) -> Result<()> {
+pub(crate) fn make_namespace(namespace: &str) -> Result<()> {
     let path = namespace_path(namespace);
     if path.exists() {
         std::fs::remove_file(&path).with_context(|| format!("removing the stale {}", path.display()))?;
@@ -118,7 +118,7 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
         ip(&format!("addr add {}/24 dev {link}", topology.machine()))?;
     }
     for name in names {
-        let namespace = topology.namespace(name);
+        let namespace = topology.linked_namespace(name);
         if exists(&namespace)? {
             // The route comes last: with it the member is on the link.
             if has_address(&["-n", &namespace, "route", "show", "default"], &topology.machine()) {
@@ -137,6 +137,9 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
             ip(&format!("-n {namespace} addr add {own}/64 dev eth0 nodad"))?;
             ip(&format!("-n {namespace} route add default via {machine}"))?;
         }
+        if let Some(nat) = topology.nat_of(name) {
+            crate::nat::connect(topology, name, nat)?;
+        }
         ip(&format!("-n {namespace} route add default via {}", topology.machine()))?;
     }
     Ok(())
@@ -144,7 +147,7 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
 
 /// Replaces an address of a member's host, if the host has it.
 pub fn readdress(topology: &Topology, name: &str, from: &str, to: &str) -> Result<()> {
-    let namespace = topology.namespace(name);
+    let namespace = topology.linked_namespace(name);
     if has_address(&["-n", &namespace, "-o", "-4", "addr", "show", "dev", "eth0"], from) {
         ip(&format!("-n {namespace} addr del {from}/24 dev eth0"))?;
         ip(&format!("-n {namespace} addr add {to}/24 dev eth0"))?;
@@ -198,8 +201,12 @@ pub fn remove(topology: &Topology) -> Result<()> {
 
 /// Makes the switch pass only what these cuts let through.
 pub fn apply_cuts(topology: &Topology, groups: &[Vec<String>]) -> Result<()> {
-    let inside = format!("--net={}", namespace_path(&topology.switch()).display());
-    run("nsenter", &[&inside, "nft", "-f", "-"], &cut_rules(groups)).map(drop)
+    nft(&topology.switch(), &cut_rules(groups))
+}
+
+pub(crate) fn nft(namespace: &str, script: &str) -> Result<()> {
+    let inside = format!("--net={}", namespace_path(namespace).display());
+    run("nsenter", &[&inside, "nft", "-f", "-"], script).map(drop)
 }
 
 #[cfg(test)]

@@ -30,6 +30,9 @@ pub struct Topology {
     pub profile: String,
     #[serde(default)]
     pub ip_family: IpFamily,
+    /// Each worker has a router of this kind, which has the worker's address on the cluster's link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nat: Option<crate::nat::Nat>,
 }
 
 /// The IP families of pods and Services. Members always have an IPv4 address.
@@ -74,7 +77,7 @@ impl Topology {
         let digest = Sha256::digest(dir.to_string_lossy().as_bytes());
         let slot = u16::from_be_bytes([digest[0], digest[1]]) % n_slots(mode);
         let tag = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
-        Topology { mode, tag, slot, runtime: runtime.into(), profile: lan(), ip_family: IpFamily::default() }
+        Topology { mode, tag, slot, runtime: runtime.into(), profile: lan(), ip_family: IpFamily::default(), nat: None }
     }
 
     /// The same plan in the first slot from this one on that is not taken; `None` when all are.
@@ -115,6 +118,20 @@ impl Topology {
             Mode::Namespaces if name.starts_with("master-") => self.host(10 + number),
             Mode::Namespaces => self.host(20 + number),
         }
+    }
+
+    pub fn nat_of(&self, name: &str) -> Option<crate::nat::Nat> {
+        if name.starts_with("worker-") { self.nat } else { None }
+    }
+
+    /// The address that a member's host itself has.
+    pub fn own_address(&self, name: &str) -> String {
+        if self.nat_of(name).is_some() { crate::nat::WORKER_ADDRESS.into() } else { self.address(name) }
+    }
+
+    /// The namespace that connects a member to the cluster's link: its own, or its router's.
+    pub fn linked_namespace(&self, name: &str) -> String {
+        self.namespace(name) + if self.nat_of(name).is_some() { "-router" } else { "" }
     }
 
     /// The address that a member's host gets by accident: hosts 111 to 184.

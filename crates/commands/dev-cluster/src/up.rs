@@ -41,7 +41,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         service_network: String::new(),
         node_port_range: String::new(),
         load_balancer_pool: topology.load_balancer_pool(),
-        network_encryption: String::new(),
+        network_encryption: if topology.nat.is_some() { objects::encryption::WIREGUARD.into() } else { String::new() },
         manifests: None,
         backup: None,
         oidc: None,
@@ -61,8 +61,11 @@ fn worker_config(
     WorkerConfig {
         name: name.into(),
         data_dir: cluster.data(name).0,
-        address: cluster.topology.address(name),
-        secondary_address: cluster.topology.ipv6_of(&cluster.topology.address(name)).and_then(|text| text.parse().ok()),
+        address: cluster.topology.own_address(name),
+        secondary_address: match cluster.topology.nat {
+            Some(_) => None,
+            None => cluster.topology.ipv6_of(&cluster.topology.address(name)).and_then(|text| text.parse().ok()),
+        },
         resolv_conf,
         ingress: Default::default(),
         metrics_port: None,
@@ -128,12 +131,20 @@ pub(super) struct Asked {
     /// The masters' timing profile; `lan` for a new cluster.
     pub(super) profile: Option<String>,
     pub(super) ip_family: Option<IpFamily>,
+    pub(super) nat: Option<crate::nat::Nat>,
     pub(super) resolv_conf: Option<PathBuf>,
 }
 
 pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
-    let &Asked { masters: asked_masters, workers: asked_workers, master_disk, ref profile, ip_family, ref resolv_conf } =
-        asked;
+    let &Asked {
+        masters: asked_masters,
+        workers: asked_workers,
+        master_disk,
+        ref profile,
+        ip_family,
+        nat,
+        ref resolv_conf,
+    } = asked;
     let find = |path: &PathBuf| path.canonicalize().with_context(|| format!("--resolv-conf {}", path.display()));
     let resolv_conf = resolv_conf.as_ref().map(find).transpose()?;
     let (masters, workers) = (asked_masters.unwrap_or(3), asked_workers.unwrap_or(3));
@@ -141,7 +152,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     let started = Instant::now();
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let _lock = Lock::take(dir, Duration::ZERO)?;
-    let cluster = Cluster::plan(dir, runtime, profile.as_deref(), ip_family)?;
+    let cluster = Cluster::plan(dir, runtime, profile.as_deref(), ip_family, nat)?;
     let progress = Progress::start("Creating the cluster");
     // A cluster that was complete once is never initialized again, even if a master lost its disk.
     if cluster.dir.join("complete").exists() {
