@@ -24,6 +24,8 @@ struct Worker {
     n_sessions: u64,
     n_reports: u64,
     digests: pb::FeedDigests,
+    /// Nobody has its private key.
+    public_key: [u8; 32],
 }
 
 fn send(outbox: &Outbox, message: Up) {
@@ -52,6 +54,7 @@ impl Worker {
                 session: self.n_sessions,
                 capabilities,
                 feed: Some(self.digests.clone()),
+                tunnel: Some(pb::Tunnel { public_key: self.public_key.to_vec().into(), phase: String::new() }),
                 ..Default::default()
             }),
         );
@@ -122,7 +125,14 @@ pub(crate) async fn keep(fleet: Arc<Fleet>, number: u32) -> Result<()> {
     let pki::Credential { certificate, key } = fleet.authority.issue(authz::Role::Worker, &name, &[])?;
     let access = client::Access { identity: Some(client::Identity { certificate, key }), ..fleet.access.clone() };
     let (mut worker, mut at, n_servers) = (
-        Worker { fleet: fleet.clone(), number, n_sessions: 0, n_reports: 0, digests: Default::default() },
+        Worker {
+            fleet: fleet.clone(),
+            number,
+            n_sessions: 0,
+            n_reports: 0,
+            digests: Default::default(),
+            public_key: rand::random(),
+        },
         number as usize,
         access.servers.len(),
     );
