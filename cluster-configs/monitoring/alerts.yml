@@ -77,3 +77,10 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} is not ready.
           description: Run `kubectl describe node {{ $labels.node }}`.
+      - alert: BalsaTunnelDown
+        expr: balsa_tunnel_peers{path="unreachable"} > 0 or balsa_tunnel_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Worker {{ $labels.instance }} has no encrypted path to another node.
+          description: Run `balsa network status`, and `balsa doctor` on both nodes.

@@ -1,6 +1,6 @@
 //! The monitoring pages that a worker serves.
 
-/// One page. All but `Worker` correspond to a page of the kubelet.
+/// One page. All but `Worker` and the two of the network correspond to a page of the kubelet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// The metrics of the worker, its ingress proxy, its containers and their volumes.
@@ -16,10 +16,14 @@ pub enum Page {
     Summary,
     /// The pods of the node, as a PodList.
     Pods,
+    /// The paths of the encrypted network, in JSON.
+    Network,
+    /// The same, after the paths to idle peers were checked too.
+    NetworkCheck,
 }
 
 impl Page {
-    const ALL: [Page; 8] = [
+    const ALL: [Page; 10] = [
         Page::Worker,
         Page::Resource,
         Page::Kubelet,
@@ -28,6 +32,8 @@ impl Page {
         Page::Health,
         Page::Summary,
         Page::Pods,
+        Page::Network,
+        Page::NetworkCheck,
     ];
 
     /// The name by which a master requests the page.
@@ -41,6 +47,8 @@ impl Page {
             Page::Health => "health",
             Page::Summary => "summary",
             Page::Pods => "pods",
+            Page::Network => "network",
+            Page::NetworkCheck => "network-check",
         }
     }
 
@@ -59,6 +67,8 @@ impl Page {
             "/metrics/slis" => Some(Page::Health),
             "/stats/summary" => Some(Page::Summary),
             "/pods" => Some(Page::Pods),
+            "/network" => Some(Page::Network),
+            "/network/check" => Some(Page::NetworkCheck),
             _ => None,
         }
     }
@@ -74,7 +84,7 @@ impl Page {
 
     /// The media type of the response.
     pub fn content_type(self) -> &'static str {
-        if matches!(self, Page::Summary | Page::Pods) {
+        if matches!(self, Page::Summary | Page::Pods | Page::Network | Page::NetworkCheck) {
             "application/json"
         } else {
             "text/plain; version=0.0.4; charset=utf-8"

@@ -6,6 +6,7 @@ mod estimates;
 mod filesystems;
 mod measured;
 mod own;
+mod paths;
 pub(crate) mod port;
 pub(crate) mod probes;
 mod summary;
@@ -213,6 +214,7 @@ pub(crate) fn render(state: &State, page: Page) -> String {
         Page::Cadvisor => cadvisor::scrape(&measured()),
         Page::Probes => state.probe_counts.scrape(&measured()),
         Page::Pods => pod_list(&state.pods),
+        Page::Network | Page::NetworkCheck => paths::page(state, page == Page::NetworkCheck),
         Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", state.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured()).to_string(),
     }

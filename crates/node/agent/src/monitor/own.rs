@@ -37,6 +37,7 @@ pub(super) fn scrape(state: &State, now: &Node, page: Page) -> String {
         );
     }
     add_kubelet(now, &mut scrape);
+    super::paths::add_metrics(state, &mut scrape);
     for pod in &now.pods {
         add_pod(pod, page, &mut scrape);
     }

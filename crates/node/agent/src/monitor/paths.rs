@@ -1,0 +1,56 @@
+//! The page and the metrics of the encrypted network. These functions block.
+
+use super::State;
+use mesh::status::{PathState, Status};
+use std::io;
+use std::time::Duration;
+use telemetry::Scrape;
+use tunnel::control::Process;
+
+/// Enough to open two NATs and to complete a handshake.
+const CHECK_TIME: Duration = Duration::from_millis(1_500);
+
+fn status(state: &State, checks_idle_peers: bool) -> io::Result<Status> {
+    let process = Process(&state.options.network.as_ref().ok_or(io::ErrorKind::NotFound)?.run_dir);
+    tokio::runtime::Handle::current().block_on(async {
+        if checks_idle_peers {
+            process.activate().await?;
+            tokio::time::sleep(CHECK_TIME).await;
+        }
+        process.status().await
+    })
+}
+
+pub(super) fn page(state: &State, checks_idle_peers: bool) -> String {
+    match status(state, checks_idle_peers) {
+        Ok(status) => objects::json!(status).to_string(),
+        Err(error) => objects::json!({"error": format!("the tunnel process does not respond: {error}")}).to_string(),
+    }
+}
+
+pub(super) fn add_metrics(state: &State, scrape: &mut Scrape) {
+    if state.options.network.is_none() || nix::net::if_::if_nametoindex(mesh::DEVICE).is_err() {
+        return;
+    }
+    let status = status(state, false);
+    scrape.add("balsa_tunnel_up", "Whether the tunnel process responds.", &[], status.is_ok().into());
+    let Ok(status) = status else { return };
+    scrape.add("balsa_tunnel_relays", "Relays that this node is connected to.", &[], status.relays.len() as f64);
+    for path in PathState::ALL {
+        let n = status.peers.iter().filter(|peer| peer.path == path).count();
+        scrape.add(
+            "balsa_tunnel_peers",
+            "Other nodes, by the state of their path.",
+            &[("path", path.name())],
+            n as f64,
+        );
+    }
+    if let Some(longest) = status.peers.iter().filter_map(|peer| peer.round_trip_microseconds).max() {
+        let help = "The longest round trip to a peer that is in use.";
+        scrape.add("balsa_tunnel_longest_round_trip_seconds", help, &[], longest as f64 / 1e6);
+    }
+    for (reason, n) in status.dropped.by_reason() {
+        let help = "Packets that the tunnel process dropped.";
+        scrape.add("balsa_tunnel_dropped_packets_total", help, &[("reason", reason)], n as f64);
+    }
+}
