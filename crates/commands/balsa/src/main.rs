@@ -11,6 +11,7 @@ mod kinds;
 mod logs;
 mod margin;
 mod members;
+mod network;
 mod panics;
 mod pause;
 mod placement;

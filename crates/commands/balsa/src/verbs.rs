@@ -132,6 +132,9 @@ pub(crate) enum Verb {
     /// Show the CPU and memory usage of containers, and recommend requests.
     #[command(after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend\n  balsa top namespaces")]
     Top(crate::top::Args),
+    /// Show and switch the encrypted network between nodes.
+    #[command(subcommand, after_help = "Examples:\n  balsa network encryption on\n  balsa network status")]
+    Network(crate::network::Command),
     /// Show each node's filter result and scores for a pod.
     #[command(after_help = "Examples:\n  balsa explain pod web-1\n  balsa explain pod/web-1 -o json")]
     Explain(crate::placement::Explain),
@@ -212,6 +215,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),
         Verb::Top(args) => crate::top::run(&args),
+        Verb::Network(command) => crate::network::run(command),
         Verb::Explain(args) => crate::placement::explain(&args),
         Verb::Plan(args) => crate::placement::plan(&args),
         Verb::Logs(args) => crate::logs::run(args),
