@@ -22,6 +22,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             findings.extend(own.map(|one| port(&master.address, one, is_running(config, "lock"))));
             findings.push(sync(master));
             findings.extend(vip(master));
+            findings.extend(super::network::of_master(master));
             findings.push(firewall::check(&own.map(|(_, port)| ("tcp", port))));
             findings.extend(master.join.iter().flat_map(|join| server(&join.server, config)));
         }
@@ -40,6 +41,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             if worker.runtime != "process" {
                 findings.push(cgroups());
                 findings.push(kernel());
+                findings.extend(super::network::of_worker(worker));
                 findings.extend(swap(&read("/proc/swaps"), &read("/proc/sys/kernel/osrelease"), worker.pod_swap));
             }
             findings.push(firewall::check(

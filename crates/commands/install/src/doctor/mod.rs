@@ -2,6 +2,7 @@
 
 mod checks;
 mod firewall;
+mod network;
 
 use crate::{CONFIG_DIR, Config};
 use anyhow::{Result, bail};
