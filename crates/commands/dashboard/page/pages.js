@@ -5,6 +5,7 @@ import { children, json, rows } from "./api.js";
 import { details } from "./details.js";
 import { ownLink, servedResource } from "./kinds.js";
 import { listing } from "./listing.js";
+import { network } from "./network.js";
 import { age, element, link, muted, section, state, table, tiles } from "./view.js";
 
 /** @typedef {import("./api.js").Item} Item */
@@ -16,7 +17,7 @@ const WATCHED = { nodes: "Node", deployments: "Deployment", statefulsets: "State
 
 /** The resources of each tab. The first is shown even if it has no objects. @type {Map<string, string[]>} */
 export const TABS = new Map(Object.entries({
-  cluster: [], nodes: ["nodes"], workloads: ["deployments", "statefulsets", "daemonsets", "horizontalpodautoscalers", "jobs", "cronjobs"],
+  cluster: [], nodes: ["nodes"], network: [], workloads: ["deployments", "statefulsets", "daemonsets", "horizontalpodautoscalers", "jobs", "cronjobs"],
   pods: ["pods"], services: ["services"], routes: ["ingresses"], storage: ["persistentvolumeclaims", "persistentvolumes", "storageclasses"],
   config: ["configmaps", "secrets"], custom: ["customresourcedefinitions"], events: ["events"],
 }));
@@ -96,6 +97,7 @@ export async function page([first, namespace, name], filter) {
   if (name) return details(first, namespace === "-" ? "" : namespace, name);
   if (namespace) return details(first, "", namespace);
   if (first === "cluster") return cluster(filter);
+  if (first === "network") return network(filter.search);
   const resources = [...(TABS.get(first) ?? [first]), ...(first === "routes" ? await gatewayResources() : [])];
   return (await Promise.all(resources.map((resource, at) => listing(resource, filter, at > 0)))).flat();
 }

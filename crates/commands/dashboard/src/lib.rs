@@ -28,7 +28,7 @@ use std::time::Duration;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// (path, content type, content).
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("../page/style.css")),
     ("/main.js", SCRIPT, include_str!("../page/main.js")),
@@ -38,6 +38,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/details.js", SCRIPT, include_str!("../page/details.js")),
     ("/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
     ("/listing.js", SCRIPT, include_str!("../page/listing.js")),
+    ("/network.js", SCRIPT, include_str!("../page/network.js")),
     ("/shell.js", SCRIPT, include_str!("../page/shell.js")),
     ("/pages.js", SCRIPT, include_str!("../page/pages.js")),
 ];
