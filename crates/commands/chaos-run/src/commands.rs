@@ -57,6 +57,7 @@ impl Commands {
         Some(match fault {
             Fault::Transfer | Fault::KillPod | Fault::Drain => return None,
             Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => return None,
+            Fault::BlockedPaths | Fault::BlockedRelay => return None,
             Fault::Kill => [("kill", self.kill.as_ref()), start],
             Fault::Stop => [("stop", self.stop.as_ref()), start],
             Fault::Pause => [("pause", self.pause.as_ref()), ("resume", self.resume.as_ref())],

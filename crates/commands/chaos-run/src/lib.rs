@@ -274,9 +274,11 @@ impl Plan {
         }
         let folder = Folder::create(report)?;
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
-        let runtime = if self.manifests.is_empty() { "process" } else { "containerd" };
+        let is_encrypted = self.scenario.faults.iter().any(|rule| rule.fault.is_of_tunnels());
+        let runtime = if self.manifests.is_empty() && !is_encrypted { "process" } else { "containerd" };
         let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", runtime];
         words.extend(["--profile", spec.profile.name()]);
+        words.extend(is_encrypted.then_some("--encrypt-network"));
         if self.scenario.faults.iter().any(|rule| rule.fault.needs_disk()) {
             words.extend(["--master-disk", &disk]);
         }

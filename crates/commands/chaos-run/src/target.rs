@@ -6,6 +6,7 @@ use super::{accidents, bits};
 use anyhow::{Context, Result, bail};
 use chaos::scenario::STAYS_UP;
 use chaos::{Fault, Planned, Scenario};
+use dev_cluster::blocks::Block;
 use dev_cluster::disk::{self, Disk};
 use dev_cluster::{Cluster, shell_word};
 use member::exit::Cause;
@@ -85,7 +86,7 @@ impl Target {
         for (i, rule) in scenario.faults.iter().enumerate() {
             let (fault, name) = (rule.fault, rule.fault.name());
             match self {
-                Target::Machines(..) if fault.is_accident() => {
+                Target::Machines(..) if fault.is_accident() || fault.is_of_tunnels() => {
                     bail!("faults[{i}]: {name} requires a development cluster; remove it, or omit --commands")
                 }
                 Target::Machines(commands, _) => {
@@ -105,6 +106,11 @@ impl Target {
                     }
                     if fault == Fault::ChangedAddress && !cluster.has_hosts() {
                         bail!("faults[{i}]: {name} requires network namespaces; create the cluster as root");
+                    }
+                    if fault.is_of_tunnels() && !cluster.is_encrypted() {
+                        bail!(
+                            "faults[{i}]: {name} requires workers with an encrypted network; run `balsa network encryption on`"
+                        );
                     }
                     let without = masters.iter().find(|name| !disk::has(cluster, name));
                     if let (true, Some(without)) = (fault.needs_disk(), without) {
@@ -206,6 +212,8 @@ impl Target {
             // Nobody is harmed: the leader does it.
             Fault::Transfer => {}
             Fault::KillPod | Fault::Drain => {}
+            Fault::BlockedPaths => each(&names, |name| cluster.block(name, Some(Block::DirectPaths)))?,
+            Fault::BlockedRelay => each(&names, |name| cluster.block(name, Some(Block::Relays)))?,
             Fault::Kill => signal(Signal::SIGKILL)?,
             Fault::Stop => signal(Signal::SIGTERM)?,
             Fault::Pause => signal(Signal::SIGSTOP)?,
@@ -254,7 +262,7 @@ impl Target {
                 return each(&names, |name| commands.end(fault, name, address_of(addresses, name)?));
             }
         };
-        if matches!(fault, Fault::Pause | Fault::Cut | Fault::SlowDisk | Fault::ClockSkew) {
+        if matches!(fault, Fault::Pause | Fault::Cut | Fault::SlowDisk | Fault::ClockSkew) || fault.is_of_tunnels() {
             cluster.reap();
             names.iter().filter(|name| !cluster.runs(name)).for_each(|name| by_itself(name, &cluster.log_tail(name)));
         }
@@ -271,6 +279,7 @@ impl Target {
                 let _cutting = CUTTING.lock();
                 cluster.heal(&names).map(drop)
             }
+            Fault::BlockedPaths | Fault::BlockedRelay => each(&names, |name| cluster.block(name, None)),
             Fault::SlowDisk => match stalls {
                 Some((stop, thread)) => {
                     stop.store(true, Ordering::Relaxed);
@@ -305,7 +314,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
     let kill = format!("{} || true", dev("kill"));
     let first = match fault {
         Fault::Kill | Fault::Stop | Fault::Pause | Fault::Transfer | Fault::KillPod | Fault::Drain => vec![],
-        Fault::Cut => vec![dev("heal")],
+        Fault::Cut | Fault::BlockedPaths | Fault::BlockedRelay => vec![dev("heal")],
         // Between two stalls it is not frozen.
         Fault::SlowDisk => vec![format!("fsfreeze --unfreeze {data} || true")],
         Fault::FullDisk => vec![format!("rm -f {data}/{}", disk::FILLER)],
@@ -322,7 +331,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
 fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
     match fault {
         Fault::Kill | Fault::Stop | Fault::Cut | Fault::SlowDisk | Fault::FullDisk | Fault::Transfer => {}
-        Fault::KillPod | Fault::Drain => {}
+        Fault::KillPod | Fault::Drain | Fault::BlockedPaths | Fault::BlockedRelay => {}
         Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => {
             accidents::revert(cluster, fault, name)?
         }

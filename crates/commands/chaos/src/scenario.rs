@@ -141,11 +141,15 @@ pub enum Fault {
     Clone,
     /// A member restarts on a host that has lost its address; reverted by giving it back and a restart.
     ChangedAddress,
+    /// A worker's tunnel cannot send UDP, so its traffic needs a relay.
+    BlockedPaths,
+    /// A member's relay, and its connections to relays, fall silent.
+    BlockedRelay,
 }
 
 impl Fault {
     /// The faults of members.
-    pub const ALL: [Fault; 15] = [
+    pub const ALL: [Fault; 17] = [
         Fault::Kill,
         Fault::Stop,
         Fault::Pause,
@@ -161,6 +165,8 @@ impl Fault {
         Fault::RevertedSnapshot,
         Fault::Clone,
         Fault::ChangedAddress,
+        Fault::BlockedPaths,
+        Fault::BlockedRelay,
     ];
 
     pub fn name(self) -> &'static str {
@@ -182,12 +188,19 @@ impl Fault {
             Fault::RevertedSnapshot => "reverted-snapshot",
             Fault::Clone => "clone",
             Fault::ChangedAddress => "changed-address",
+            Fault::BlockedPaths => "blocked-paths",
+            Fault::BlockedRelay => "blocked-relay",
         }
     }
 
     /// Whether it is an operator's accident, which only a development cluster can have.
     pub fn is_accident(self) -> bool {
         matches!(self, Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress)
+    }
+
+    /// Whether it concerns only the encrypted network of a development cluster.
+    pub fn is_of_tunnels(self) -> bool {
+        matches!(self, Fault::BlockedPaths | Fault::BlockedRelay)
     }
 
     /// Whether the master may have to join again, with what the others hold.
@@ -227,7 +240,7 @@ impl Fault {
 
     /// Whether a leader under it leads no longer. (A full disk may go unnoticed: logs reuse their files.)
     pub fn unseats(self) -> bool {
-        !matches!(self, Fault::SlowDisk | Fault::FullDisk | Fault::Clone) && !self.is_of_pods()
+        !matches!(self, Fault::SlowDisk | Fault::FullDisk | Fault::Clone) && !self.is_of_pods() && !self.is_of_tunnels()
     }
 }
 

@@ -111,6 +111,7 @@ impl Cluster {
             }
             if self.has_hosts() {
                 self.restore_address(&name)?;
+                self.block(&name, None)?;
             }
         }
         Ok(())

@@ -9,6 +9,7 @@ extern crate cli_support;
 
 pub mod accidents;
 pub mod balancer;
+pub mod blocks;
 mod cluster;
 pub mod disk;
 mod down;
@@ -68,6 +69,9 @@ pub enum Verb {
         /// Put each worker of a new cluster behind its own NAT, and encrypt the network. Requires root.
         #[arg(long, value_enum)]
         nat: Option<nat::Nat>,
+        /// Encrypt the traffic between a new cluster's workers.
+        #[arg(long)]
+        encrypt_network: bool,
         /// File from which a new cluster's workers read their upstream DNS servers. Defaults to /etc/resolv.conf.
         #[arg(long, value_name = "FILE")]
         resolv_conf: Option<PathBuf>,
@@ -138,7 +142,7 @@ pub enum Verb {
     },
     /// Remove network partitions.
     ///
-    /// Also undoes the changed addresses, missing disks and clones that an interrupted `balsa chaos` has left.
+    /// Also undoes the changed addresses, missing disks, blocks and clones that an interrupted `balsa chaos` has left.
     #[command(after_help = "Examples:\n  balsa dev heal\n  balsa dev heal master-1")]
     Heal {
         /// Members to reconnect. Defaults to all members.
@@ -193,9 +197,22 @@ pub enum Verb {
 
 pub fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Up { masters, workers, master_disk, runtime, profile, ip_family, nat, resolv_conf, dir } => {
-            up::up(&up::Asked { masters, workers, master_disk, profile, ip_family, nat, resolv_conf }, &runtime, &dir)
-        }
+        Verb::Up {
+            masters,
+            workers,
+            master_disk,
+            runtime,
+            profile,
+            ip_family,
+            nat,
+            encrypt_network,
+            resolv_conf,
+            dir,
+        } => up::up(
+            &up::Asked { masters, workers, master_disk, profile, ip_family, nat, encrypt_network, resolv_conf },
+            &runtime,
+            &dir,
+        ),
         Verb::Status { dir, output } => status(&Cluster::open(&dir)?, output),
         Verb::Kill { name, signal, dir } => send(&dir, &name, signal),
         Verb::Start { name, dir } => start(&Cluster::open(&dir)?, &name),

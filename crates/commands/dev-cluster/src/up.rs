@@ -41,7 +41,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         service_network: String::new(),
         node_port_range: String::new(),
         load_balancer_pool: topology.load_balancer_pool(),
-        network_encryption: if topology.nat.is_some() { objects::encryption::WIREGUARD.into() } else { String::new() },
+        network_encryption: String::new(),
         manifests: None,
         backup: None,
         oidc: None,
@@ -132,6 +132,7 @@ pub(super) struct Asked {
     pub(super) profile: Option<String>,
     pub(super) ip_family: Option<IpFamily>,
     pub(super) nat: Option<crate::nat::Nat>,
+    pub(super) encrypt_network: bool,
     pub(super) resolv_conf: Option<PathBuf>,
 }
 
@@ -144,6 +145,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
         ip_family,
         nat,
         ref resolv_conf,
+        encrypt_network,
     } = asked;
     let find = |path: &PathBuf| path.canonicalize().with_context(|| format!("--resolv-conf {}", path.display()));
     let resolv_conf = resolv_conf.as_ref().map(find).transpose()?;
@@ -158,6 +160,11 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     if cluster.dir.join("complete").exists() {
         check_size(&cluster, "master", asked_masters)?;
         check_size(&cluster, "worker", asked_workers)?;
+        if encrypt_network && !cluster.is_encrypted() {
+            eprintln!(
+                "warning: --encrypt-network does not change an existing cluster; run `balsa network encryption on`"
+            );
+        }
         if let (Some(_), false) = (master_disk, disk::has(&cluster, "master-1")) {
             bail!(
                 "--master-disk: the cluster in {} was created without dedicated disks; run `balsa dev down` first",
@@ -178,7 +185,11 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     let first = cluster.node_dir("master-1");
     if !first.join("data/identity.json").exists() {
         std::fs::create_dir_all(&first)?;
-        write_config(first.clone(), &master_config(&cluster, "master-1", None))?;
+        let mut config = master_config(&cluster, "master-1", None);
+        if encrypt_network || cluster.topology.nat.is_some() {
+            config.network_encryption = objects::encryption::WIREGUARD.into();
+        }
+        write_config(first.clone(), &config)?;
         let output =
             cluster.command_on("master-1")?.arg("init").arg("--config").arg(first.join("config.yaml")).output()?;
         // An `init` that outlived an interrupted `up` may have been first.
