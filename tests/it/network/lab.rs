@@ -53,12 +53,17 @@ pub(super) struct Lab {
 impl Lab {
     /// Returns `None` if this machine cannot run containers.
     pub(super) fn up(family: &str, masters: u8, workers: u8) -> Option<Lab> {
+        Lab::up_by(family, masters, workers, |flags| Cluster::up_with_panics(super::outages::PLANTED, flags))
+    }
+
+    /// `start` creates the cluster from these flags of `dev up`.
+    pub(super) fn up_by(family: &str, masters: u8, workers: u8, start: impl FnOnce(&[&str]) -> Cluster) -> Option<Lab> {
         pki::tls::install_provider();
         // The file stays empty until the cluster's subnet is known. The workers read it again every ten seconds.
         let resolv_conf = NamedTempFile::new().unwrap();
         let sizes = format!("--ip-family {family} --masters {masters} --workers {workers} --resolv-conf");
         let flags: Vec<&str> = sizes.split(' ').chain(resolv_conf.path().to_str()).collect();
-        let cluster = Cluster::up_with_panics(super::outages::PLANTED, &flags);
+        let cluster = start(&flags);
         if cluster.runtime() != "containerd" {
             return None;
         }

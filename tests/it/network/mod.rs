@@ -3,10 +3,15 @@
 //! The scenarios share one dual-stack cluster, and a failed scenario does not stop the others. To run some of them, set
 //! `BALSA_SCENARIOS` to a comma-separated list of parts of their names, such as `dns::,ingress::tls`.
 
+macro_rules! scenarios {
+    ($($function:path),* $(,)?) => { &[$((stringify!($function), $function as fn(&Lab))),*] };
+}
+
 mod acme;
 mod canary;
 mod dns;
 mod dns_wire;
+mod encrypted;
 mod fixture;
 mod gateway;
 mod hosts;
@@ -30,10 +35,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 type Scenario = (&'static str, fn(&Lab));
-
-macro_rules! scenarios {
-    ($($function:path),* $(,)?) => { &[$((stringify!($function), $function as fn(&Lab))),*] };
-}
 
 /// The stages run in order. The scenarios of a stage run concurrently, and change only their own objects.
 const DUAL_STACK: &[&[Scenario]] = &[

@@ -55,6 +55,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "lifecycle::a_project_moves_in"),
     ("tests", "monitoring::"),
     ("tests", "network::disruptions"),
+    ("tests", "network::encrypted"),
     ("tests", "network::recoveries"),
     ("tests", "network::single_stack"),
     ("tests", "ops::a_cluster_outlives"),

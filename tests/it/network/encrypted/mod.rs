@@ -1,0 +1,102 @@
+//! The encrypted network: on one link, and behind NAT.
+
+mod nat;
+mod switch;
+
+use super::lab::{Lab, items};
+use super::probe::{Client, PATIENCE, echo, eventually};
+use super::{Scenario, fixture, ingress, policies, run, services};
+use crate::cluster::Cluster;
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, setsockopt, socket, sockopt};
+use serde_json::Value;
+use std::net::{IpAddr, TcpStream};
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+/// Every reply of the fixture has it.
+const MARKER: &[u8] = b"\"peer\":\"";
+
+#[test]
+fn behind_nat() {
+    const STAGES: &[&[Scenario]] = &[
+        scenarios![nat::random_ports_and_blocked_udp],
+        scenarios![nat::a_node_has_a_unique_address],
+        scenarios![nat::a_connection_survives_its_relay],
+        scenarios![nat::a_connection_survives_new_addresses],
+        scenarios![nat::a_narrow_path_gets_its_mtu],
+        scenarios![nat::idle_peers_send_nothing],
+    ];
+    run("network::encrypted::behind_nat", STAGES, || {
+        Lab::up_by("dual", 3, 2, |flags| Cluster::up_with(&[flags, &["--nat", "random-ports"]].concat()))
+    });
+}
+
+#[test]
+fn after_an_upgrade() {
+    const NAME: &str = "network::encrypted::after_an_upgrade";
+    const STAGES: &[&[Scenario]] = &[
+        scenarios![switch::an_old_worker_blocks_the_switch],
+        scenarios![switch::on_and_off_under_load],
+        scenarios![
+            policies::recipes,
+            services::cluster_ip,
+            services::node_port,
+            ingress::forwarded_headers,
+            ingress::tls
+        ],
+        scenarios![switch::ipv6_and_a_workers_relay_carry_the_tunnel],
+        scenarios![switch::tunnels_need_neither_masters_nor_workers],
+        scenarios![switch::forged_plain_and_revoked_senders_reach_no_pod],
+    ];
+    run(NAME, STAGES, || {
+        let old = crate::upgrade::older_binary(NAME, 4)?;
+        Lab::up_by("dual", 1, 3, |flags| Cluster::up_by(&old, flags))
+    });
+}
+
+/// The frames that cross the switch during `work`.
+fn capture(lab: &Lab, work: impl FnOnce()) -> Vec<Vec<u8>> {
+    let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll).unwrap();
+    let (socket, mut buffer) = (lab.on_member("switch").enter(open), vec![0; 1 << 17]);
+    setsockopt(&socket, sockopt::RcvBufForce, &(256 << 20)).unwrap();
+    work();
+    let next =
+        || recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT).ok().map(|size| buffer[..size].to_vec());
+    let frames = Vec::from_iter(std::iter::from_fn(next));
+    assert!(!frames.is_empty());
+    frames
+}
+
+fn has_marker(frames: &[Vec<u8>]) -> bool {
+    frames.iter().any(|frame| frame.windows(MARKER.len()).any(|window| window == MARKER))
+}
+
+fn tunnel_status(lab: &Lab, worker: &str) -> Value {
+    let page = lab.cluster.try_kubectl(&["get", "--raw", &format!("/api/v1/nodes/{worker}/proxy/network")], "");
+    page.map_or_else(Value::from, |text| serde_json::from_str(&text).unwrap())
+}
+
+/// Waits until worker-1 and worker-2 have such paths to each other, and returns the first one's.
+fn wait_for_paths(lab: &Lab, patience: Duration, is_expected: impl Fn(&Value) -> bool) -> Value {
+    eventually(patience, || {
+        let status = lab.cluster.json(&["network", "status", "worker-1", "worker-2"]);
+        let paths = Vec::from_iter(items(&status["nodes"]).iter().map(|node| &node["peers"][0]));
+        if paths.iter().all(|path| is_expected(path)) { Ok(paths[0].clone()) } else { Err(status.to_string()) }
+    })
+}
+
+fn open(client: &Client, address: IpAddr, port: u16) -> TcpStream {
+    eventually(PATIENCE, || client.connect((address, port).into()).map_err(|error| format!("{address}: {error}")))
+}
+
+/// A connection from worker-1 to worker-2.
+fn open_between_pods(lab: &Lab) -> TcpStream {
+    open(&lab.in_pod("client-1"), lab.pod_ips("web-2")[0], fixture::ECHO_PORT)
+}
+
+/// The stream's timeout is 5 s.
+fn continues(stream: &TcpStream, after: &str) {
+    let started = Instant::now();
+    echo(stream, 1_000).unwrap_or_else(|error| panic!("{stream:?} after {after}: {error}"));
+    println!("the connection continued {:.1?} after {after}", started.elapsed());
+}

@@ -1,0 +1,142 @@
+//! Two workers with the same private address, each behind its own NAT.
+
+use super::{capture, continues, has_marker, open_between_pods, wait_for_paths};
+use crate::network::hosts::mesh;
+use crate::network::lab::{Family, Lab, WEB, cluster_ips};
+use crate::network::probe::{PATIENCE, check, eventually};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+/// Changes both routers. Taking a link down ends the translations that it has.
+fn set_routers(lab: &Lab, ports: &str, filter: &str) {
+    for router in ["worker-1-router", "worker-2-router"] {
+        let rules = format!(
+            "flush chain router postrouting; add rule router postrouting oifname eth0 masquerade {ports}; \
+             flush chain router forward; add rule router forward {filter}"
+        );
+        let route = format!("ip route add default via {}", lab.outside_ip(Family::V4));
+        lab.shell(router, &format!("nft '{rules}'; ip link set eth0 down; ip link set eth0 up; {route}"));
+    }
+}
+
+/// Whether an Ethernet frame has an IPv4 datagram from the tunnel's port.
+fn is_tunnels(frame: &[u8]) -> bool {
+    frame.get(23) == Some(&17) && frame.get(34..36) == Some(&51_871_u16.to_be_bytes())
+}
+
+fn transfer(lab: &Lab) {
+    lab.pod_ips("web-2").into_iter().for_each(|ip| lab.in_pod("client-1").transfer(ip));
+}
+
+pub(super) fn random_ports_and_blocked_udp(lab: &Lab) {
+    let mut probes = mesh(lab);
+    for ip in cluster_ips(&lab.expose("paths", json!({}))) {
+        let clients = [lab.in_pod("client-1"), lab.in_pod("client-2"), lab.on_node(1)];
+        probes.extend(clients.iter().flat_map(|client| client.both(ip, [80, 80])).map(|probe| probe.reaches(WEB)));
+    }
+    for filter in ["counter", "meta l4proto udp drop"] {
+        set_routers(lab, "fully-random", filter);
+        assert!(!has_marker(&capture(lab, || check(filter, &probes))));
+        let path = wait_for_paths(lab, PATIENCE, |path| path["path"] == "relayed");
+        assert!(path["roundTripMicroseconds"].is_u64() && path["handshakeAgeSeconds"].is_u64(), "{path}");
+        transfer(lab);
+    }
+}
+
+pub(super) fn a_node_has_a_unique_address(lab: &Lab) {
+    let address: IpAddr =
+        lab.get("node", "worker-2")["status"]["addresses"][0]["address"].as_str().unwrap().parse().unwrap();
+    let mut pod = lab.pod("on-host", 2, json!({}));
+    pod["spec"]["hostNetwork"] = true.into();
+    lab.start(&[pod]);
+    assert_eq!(lab.pod_ips("on-host")[0], address);
+    let service = lab.expose("on-host", json!({"selector": {"name": "on-host"}}));
+    let clients = [lab.in_pod("client-1"), lab.in_pod("client-2"), lab.on_node(1), lab.on_node(2)];
+    for ip in cluster_ips(&service) {
+        check(
+            "a Service in the host's network",
+            &clients.each_ref().map(|client| client.tcp(ip, 80).reaches(&["on-host"])),
+        );
+    }
+    clients[0].connect((address, 10_250).into()).expect("the metrics port is reachable");
+    lab.delete("pod", "on-host");
+    assert_eq!(lab.exec("web-2", "echo exec").trim(), "exec");
+    assert!(lab.cluster.ok(&["logs", "web-2"]).contains("running 1 test"));
+    let get = |path: &str| lab.cluster.kubectl(&["get", "--raw", path], "");
+    assert!(get("/api/v1/namespaces/default/pods/web-2:8080/proxy/").contains("web-2"));
+    assert!(get("/api/v1/nodes/worker-2/proxy/metrics").contains("balsa_tunnel_peers{path=\"relayed\"} 1"));
+    assert!(!lab.cluster.run(&["network", "encryption", "off"]).status.success());
+}
+
+pub(super) fn a_connection_survives_its_relay(lab: &Lab) {
+    let before = lab.cluster.json(&["status"]);
+    let follower = if before["leader"] == "master-2" { "master-3" } else { "master-2" };
+    lab.configure("relays", follower);
+    wait_for_paths(lab, PATIENCE, |path| path["via"] == follower);
+    let stream = open_between_pods(lab);
+    lab.configure("relays", "");
+    lab.cluster.dev(&["kill", follower]);
+    continues(&stream, "the relay was killed");
+    wait_for_paths(lab, PATIENCE, |path| path["path"] == "relayed" && path["via"] != follower);
+    assert_eq!(lab.cluster.json(&["status"])["term"], before["term"]);
+}
+
+pub(super) fn a_connection_survives_new_addresses(lab: &Lab) {
+    let (stream, term) = (open_between_pods(lab), lab.cluster.json(&["status"])["term"].take());
+    let uids =
+        || [("node", "worker-2"), ("pod", "web-2")].map(|(kind, name)| lab.get(kind, name)["metadata"]["uid"].take());
+    let (before, started) = (uids(), Instant::now());
+    set_routers(lab, "", "counter");
+    let is_data = |frame: &&Vec<u8>| is_tunnels(frame) && frame.len() > 1_000 && frame[42] == 4;
+    eventually(PATIENCE, || {
+        let frames = capture(lab, || continues(&stream, "the NATs changed"));
+        let senders = BTreeSet::from_iter(frames.iter().filter(is_data).map(|frame| frame[29]));
+        if senders.len() == 2 { Ok(()) } else { Err(format!("only the hosts {senders:?} send directly")) }
+    });
+    assert!(started.elapsed() < Duration::from_secs(10));
+    println!("the path was direct after {:.1?}", started.elapsed());
+    let (public, gateway) = (lab.link_address(122, Family::V4).to_string(), lab.outside_ip(Family::V4).to_string());
+    for (host, address, gateway) in
+        [("worker-2-router", &*public, &*gateway), ("worker-2", "192.168.77.9", "192.168.77.1")]
+    {
+        lab.shell(
+            host,
+            &format!(
+                "ip -4 address flush dev eth0; ip address add {address}/24 dev eth0; ip route add default via {gateway}"
+            ),
+        );
+        continues(&stream, &format!("{host} got another address"));
+        wait_for_paths(lab, PATIENCE, |path| path["path"] != "unreachable" && path["via"].is_string());
+    }
+    lab.wait_for("node", "worker-2", "the new address", |node| {
+        node["status"]["addresses"].to_string().contains("192.168.77.9") && crate::network::lab::is_ready(node)
+    });
+    assert_eq!((uids(), lab.cluster.json(&["status"])["term"].take()), (before, term));
+    assert!(crate::network::lab::is_ready(&lab.get("pod", "web-2")));
+}
+
+pub(super) fn a_narrow_path_gets_its_mtu(lab: &Lab) {
+    // No ICMP error reports this limit. A batch of datagrams is longer than one can be.
+    set_routers(lab, "", "meta l4proto udp meta length 1401-1500 drop");
+    wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct" && path["mtu"] == 1_340);
+    for worker in ["worker-1", "worker-2"] {
+        eventually(PATIENCE, || {
+            let routes = lab.shell(worker, "ip route");
+            if routes.contains("mtu 1340") { Ok(()) } else { Err(routes) }
+        });
+    }
+    transfer(lab);
+}
+
+pub(super) fn idle_peers_send_nothing(lab: &Lab) {
+    eventually(Duration::from_secs(45), || {
+        let n = capture(lab, || std::thread::sleep(Duration::from_secs(5)))
+            .into_iter()
+            .filter(|frame| is_tunnels(frame))
+            .count();
+        if n == 0 { Ok(()) } else { Err(format!("{n} datagrams")) }
+    });
+    assert!(capture(lab, || transfer(lab)).iter().any(|frame| is_tunnels(frame)));
+}
