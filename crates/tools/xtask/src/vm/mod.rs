@@ -6,6 +6,7 @@ mod image;
 mod machine;
 mod quotas;
 mod s3;
+mod wireguard;
 
 use crate::dev::{Dev, output};
 use crate::setup::{self, Purpose};

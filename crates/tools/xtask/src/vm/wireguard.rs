@@ -1,0 +1,66 @@
+//! The kernel's WireGuard against the userspace back end, in a development cluster inside the guest.
+
+use super::{Lab, wait};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+fn balsa(lab: &Lab, arguments: &str) -> Result<String> {
+    lab.machine.run(&format!("balsa {arguments} --dir /root/inner"))
+}
+
+fn on_worker(lab: &Lab, n: u8, script: &str) -> Result<String> {
+    lab.machine.run(&format!("nsenter --net=$(echo /run/netns/*-worker-{n}) sh -ec \"{script}\""))
+}
+
+/// Waits until both workers use a path whose description starts with `via`, and sends full packets both ways.
+fn exchange(lab: &Lab, via: &str) -> Result<()> {
+    wait(&format!("a path via {via}"), || {
+        let status: Value = serde_json::from_str(&balsa(lab, "network status -o json")?)?;
+        for (i, backend) in ["kernel", "userspace"].into_iter().enumerate() {
+            let (node, path) = (&status["nodes"][i], &status["nodes"][i]["peers"][0]);
+            let has_path = path["via"].as_str().is_some_and(|text| text.starts_with(via));
+            ensure!(node["backend"] == backend && has_path && path["handshakeAgeSeconds"].is_u64(), "{status}");
+        }
+        Ok(Some(()))
+    })?;
+    for (from, to) in [(1, 2), (2, 1)] {
+        let node: Value = serde_json::from_str(&balsa(lab, &format!("get node worker-{to} -o json"))?)?;
+        for subnet in node["spec"]["podCIDRs"].as_array().context("the Node has no subnets")? {
+            let (address, _) = subnet.as_str().and_then(|text| text.split_once('/')).context("a malformed subnet")?;
+            on_worker(
+                lab,
+                from,
+                &format!("ip route get {address} | grep balsa-wg; busybox ping -c 2 -s 1372 {address}"),
+            )?;
+        }
+    }
+    eprintln!("exchanged packets via {via}");
+    Ok(())
+}
+
+fn check(lab: &Lab) -> Result<String> {
+    let up = "dev up --masters 1 --workers 2 --ip-family dual --profile slow-disk";
+    wait("the inner cluster", || balsa(lab, up).map(Some))?;
+    // A worker keeps the kind of device that it finds.
+    balsa(lab, "dev kill worker-2")?;
+    wait("encryption", || balsa(lab, "network encryption on").map(Some))?;
+    on_worker(lab, 2, "ip tuntap add balsa-wg mode tun")?;
+    lab.machine.run("rm /root/inner/nodes/worker-2/data/feed")?;
+    wait("worker-2", || balsa(lab, up).map(Some))?;
+    for (family, via) in [("ip6", "10.128."), ("inet", "master-1"), ("ip", "[fd00:")] {
+        let chain = "chain input { type filter hook input priority 0; udp dport 51871 drop; }";
+        on_worker(lab, 2, &format!("nft 'table {family} blocked {{ {chain}; }}'"))?;
+        exchange(lab, via)?;
+        on_worker(lab, 2, &format!("nft delete table {family} blocked"))?;
+    }
+    balsa(lab, "network rotate-keys")?;
+    exchange(lab, "")?;
+    Ok("IPv4 and IPv6 passed both ways: directly in each family, through a relay, and with new keys".into())
+}
+
+pub(super) fn the_back_ends_exchange_traffic(lab: &Lab) -> Result<String> {
+    let logs = || lab.machine.run("tail -n 20 /root/inner/nodes/worker-*/log").unwrap_or_default();
+    let result = check(lab).with_context(logs);
+    let removed = balsa(lab, "dev down");
+    result.and_then(|seen| removed.map(|_| seen))
+}
