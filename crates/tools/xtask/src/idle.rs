@@ -108,16 +108,16 @@ fn measure_in(dir: &Path) -> Result<[f64; 3]> {
     Ok([largest(dir, "master")?, largest(dir, "worker")?, seconds])
 }
 
-/// The resident memory of the largest of the three members with this role, in MiB. A worker includes its edge process.
+/// The resident memory of the largest of the three members with this role, in MiB. A worker includes its helper processes.
 pub(crate) fn largest(dir: &Path, role: &str) -> Result<f64> {
     let mut most: f64 = 0.0;
     for i in 1..=3 {
         let pid = std::fs::read_to_string(dir.join(format!("nodes/{role}-{i}/pid")))?;
         let pid = pid.split_whitespace().next().context("an empty pid file")?;
         let mut kib = memory_kib(pid, "VmRSS:")?;
-        // The edge process runs the same binary as its worker, so its file pages are counted already.
-        if let Some(edge) = edge_process(pid)? {
-            kib += memory_kib(&edge, "RssAnon:")?;
+        // These run the same binary as their worker, so their file pages are counted already.
+        for child in [child_process(pid, "edge")?, child_process(pid, "tunnel")?].into_iter().flatten() {
+            kib += memory_kib(&child, "RssAnon:")?;
         }
         most = most.max(kib / 1024.0);
     }
@@ -130,12 +130,14 @@ fn memory_kib(pid: &str, field: &str) -> Result<f64> {
     Ok(line.trim().trim_end_matches(" kB").parse()?)
 }
 
-/// The ID of a member's edge process. A master has none.
-fn edge_process(member: &str) -> Result<Option<String>> {
+/// The ID of a member's child that runs a subcommand. A master has none.
+fn child_process(member: &str, subcommand: &str) -> Result<Option<String>> {
     for thread in std::fs::read_dir(format!("/proc/{member}/task"))? {
         let children = std::fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
         for child in children.split_whitespace() {
-            if std::fs::read(format!("/proc/{child}/cmdline")).is_ok_and(|line| line.starts_with(b"balsa\0edge\0")) {
+            if std::fs::read(format!("/proc/{child}/cmdline"))
+                .is_ok_and(|line| line.starts_with(format!("balsa\0{subcommand}\0").as_bytes()))
+            {
                 return Ok(Some(child.into()));
             }
         }

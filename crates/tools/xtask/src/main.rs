@@ -75,9 +75,9 @@ cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
 cargo xtask bench idle      memory of an idle master and worker, and the time
                             of `dev up`; fails when a target is missed
 cargo xtask bench network [--only PART,...]
-                            Services, Ingress and DNS, compared with kube-proxy,
-                            nginx, HAProxy and dnsmasq (about 10 min, as root);
-                            fails when a target is missed
+                            Services, Ingress, DNS and encryption, compared with
+                            kube-proxy, nginx, HAProxy, dnsmasq and wireguard-go
+                            (13 min, as root); fails when a target is missed
 cargo xtask bench images    pushes and pulls, compared with docker-registry, and
                             the time from a changed file to its page (2 min)
 cargo xtask bench storage   writes to a `sized` volume, compared with a plain

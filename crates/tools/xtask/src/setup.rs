@@ -111,7 +111,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 27] = [
+    let table: [(Purpose, bool, &[&str]); 28] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -142,6 +142,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
             &["haproxy", "nghttp2-client", "openssl"],
         ),
         (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
+        (Purpose::BenchNetwork, exists("wireguard-go") && exists("wg"), &["wireguard-go", "wireguard-tools"]),
         // The StatefulSet test runs it in containers.
         (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),

@@ -1,5 +1,6 @@
-//! `cargo xtask bench network`: Services, Ingress and DNS, each compared with a peer in the same run.
+//! `cargo xtask bench network`: Services, Ingress, DNS and encryption, each compared with a peer in the same run.
 
+mod encryption;
 mod peers;
 mod programming;
 mod proxy;
@@ -16,7 +17,7 @@ use std::time::Duration;
 const WORKER_MB_MAX: f64 = 50.0;
 /// How long the cluster is left alone before its memory is read.
 const SETTLE: Duration = Duration::from_secs(12);
-const PARTS: [&str; 5] = ["memory", "throughput", "ingress", "dns", "programming"];
+const PARTS: [&str; 6] = ["memory", "encryption", "throughput", "ingress", "dns", "programming"];
 
 /// A bound on Balsa's figure divided by the peer's.
 enum Target {
@@ -50,7 +51,7 @@ impl Row {
         };
         let Row { what, balsa, peer: (peer, theirs), .. } = self;
         let result = if self.is_met() { "met" } else { "MISSED" };
-        format!("{what:<30} {balsa:>10.1} {theirs:>10.1} {peer:<11} {:>6.2} {target:>7}  {result}", self.ratio())
+        format!("{what:<30} {balsa:>10.1} {theirs:>10.1} {peer:<12} {:>6.2} {target:>7}  {result}", self.ratio())
     }
 }
 
@@ -120,7 +121,7 @@ pub(crate) fn bench(flags: &[&str]) -> Result<()> {
     let rows = Dev::temporary("network", |dev| measure(dev, &parts, &kubernetes))?;
     let linked = if setup.rocksdb.is_some() { "" } else { ", RocksDB from ROCKSDB_LIB_DIR" };
     println!("\n3 masters, 3 workers, release build{linked}; medians of alternating rounds");
-    println!("{:<30} {:>10} {:>10} {:<11} {:>6} {:>7}", "", "Balsa", "peer", "", "ratio", "target");
+    println!("{:<30} {:>10} {:>10} {:<12} {:>6} {:>7}", "", "Balsa", "peer", "", "ratio", "target");
     rows.iter().for_each(|row| println!("{}", row.line()));
     match rows.iter().filter(|row| !row.is_met()).map(|row| row.what).collect::<Vec<_>>() {
         missed if missed.is_empty() => Ok(()),
@@ -148,6 +149,7 @@ fn measure(dev: &Dev, parts: &[&str], kubernetes: &Path) -> Result<Vec<Row>> {
         let balsa = crate::idle::largest(&dev.dir, "worker")?;
         Ok(vec![Row { what: "idle worker, MB", balsa, peer: ("limit", WORKER_MB_MAX), target: Target::AtMost(1.0) }])
     })?;
+    add("encryption", &|| encryption::measure(&lab))?;
     add("throughput", &|| Ok(vec![traffic::throughput(&lab)?]))?;
     let api = programming::Api::start(&lab, kubernetes)?;
     add("ingress", &|| proxy::measure(&lab, &api))?;
