@@ -2,7 +2,7 @@
 
 use super::{capture, continues, has_marker, open_between_pods, wait_for_paths};
 use crate::network::hosts::mesh;
-use crate::network::lab::{Family, Lab, WEB, cluster_ips};
+use crate::network::lab::{Family, Lab, WEB, cluster_ips, is_ready};
 use crate::network::probe::{PATIENCE, check, eventually};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -50,6 +50,8 @@ pub(super) fn a_node_has_a_unique_address(lab: &Lab) {
         lab.get("node", "worker-2")["status"]["addresses"][0]["address"].as_str().unwrap().parse().unwrap();
     let mut pod = lab.pod("on-host", 2, json!({}));
     pod["spec"]["hostNetwork"] = true.into();
+    pod["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 1});
     lab.start(&[pod]);
     assert_eq!(lab.pod_ips("on-host")[0], address);
     let service = lab.expose("on-host", json!({"selector": {"name": "on-host"}}));
@@ -61,7 +63,6 @@ pub(super) fn a_node_has_a_unique_address(lab: &Lab) {
         );
     }
     clients[0].connect((address, 10_250).into()).expect("the metrics port is reachable");
-    lab.delete("pod", "on-host");
     assert_eq!(lab.exec("web-2", "echo exec").trim(), "exec");
     assert!(lab.cluster.ok(&["logs", "web-2"]).contains("running 1 test"));
     let get = |path: &str| lab.cluster.kubectl(&["get", "--raw", path], "");
@@ -111,10 +112,13 @@ pub(super) fn a_connection_survives_new_addresses(lab: &Lab) {
         wait_for_paths(lab, PATIENCE, |path| path["path"] != "unreachable" && path["via"].is_string());
     }
     lab.wait_for("node", "worker-2", "the new address", |node| {
-        node["status"]["addresses"].to_string().contains("192.168.77.9") && crate::network::lab::is_ready(node)
+        node["status"]["addresses"].to_string().contains("192.168.77.9") && is_ready(node)
     });
     assert_eq!((uids(), lab.cluster.json(&["status"])["term"].take()), (before, term));
-    assert!(crate::network::lab::is_ready(&lab.get("pod", "web-2")));
+    assert!(is_ready(&lab.get("pod", "web-2")));
+    lab.wait_for("pod", "on-host", "a probe at the new address", |pod| {
+        pod["status"]["hostIP"] == "192.168.77.9" && is_ready(pod)
+    });
 }
 
 pub(super) fn a_narrow_path_gets_its_mtu(lab: &Lab) {

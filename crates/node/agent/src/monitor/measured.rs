@@ -109,7 +109,7 @@ fn pod(state: &State, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
         sandbox.containers.iter().filter_map(|info| container(state, &sandbox.uid, info, report)).collect();
     let first = containers.first()?;
     let mut interface = None;
-    if !sandbox.ips.contains(&state.options.node.address) {
+    if sandbox.ips.iter().all(|ip| *ip != state.options.node.address && crate::fitness::lacks_address(ip)) {
         interface = first.cgroup.as_ref().and_then(|group| statistics::interface(&group.path));
     }
     let used: Vec<(String, String)> = objects::storage::claims_of(objects::views::Pod::of(&assignment.borrow().pod))

@@ -51,6 +51,15 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// The configured addresses, or those that have replaced them. There is at least one.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.fitness.borrow().moved_to.clone().unwrap_or_else(|| self.options.node.addresses())
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.addresses().swap_remove(0)
+    }
+
     pub(crate) fn new(
         Base { options, pods, worlds }: Base,
         events: Events,
@@ -368,7 +377,7 @@ pub(crate) fn status(state: &State) -> Value {
         true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
         false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
     };
-    let internal = fitness.moved_to.unwrap_or_else(|| options.addresses()).into_iter();
+    let internal = state.addresses().into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
     addresses.push(json!({"type": "Hostname", "address": options.name}));
     let mut status = json!({

@@ -179,7 +179,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         let seen: Vec<SandboxInfo> = own(&task.uid, &worlds.borrow_and_update()).cloned().collect();
         let world = task.world(&seen).await;
         let removed = task.assignment.removed;
-        let address = &shared.options.node.address;
+        let address = &shared.node.address();
         task.memory.is_selected = task.is_selected();
         task.memory.support = task.support();
         task.memory.resize_pending = task.assignment.resize_pending.clone();
@@ -497,8 +497,12 @@ impl Task<'_> {
         let Some(sandbox) = world.sandbox.as_ref().filter(|_| self.shared.options.can_mount) else { return };
         let node = &self.shared.options.node;
         let (pod_ip, allocatable) = (sandbox.ips.first().map_or("", String::as_str), node::allocatable(node));
-        let sources =
-            Sources { assignment: &self.assignment, host_ip: &node.address, pod_ip, allocatable: &allocatable };
+        let sources = Sources {
+            assignment: &self.assignment,
+            host_ip: &self.shared.node.address(),
+            pod_ip,
+            allocatable: &allocatable,
+        };
         let left = tasks::blocking(|| volumes::refresh(&sources, &self.place(&self.volumes())));
         for why in left.iter().filter(|why| !self.left.contains(why)) {
             tracing::warn!(pod = %self.uid, why, "failed to update a volume; keeping its previous contents");
@@ -691,7 +695,7 @@ impl Task<'_> {
     /// Where the pod is reached: the node's address, where it has none of its own.
     fn ip(&self, world: &World) -> String {
         let own = world.sandbox.as_ref().and_then(|sandbox| sandbox.ips.first().cloned());
-        own.unwrap_or_else(|| self.shared.options.node.address.clone())
+        own.unwrap_or_else(|| self.shared.node.address())
     }
 
     /// A failed clean-up is tried again by the next step, which still sees what is left.

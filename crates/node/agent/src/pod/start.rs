@@ -192,7 +192,7 @@ impl Task<'_> {
             world.sandbox.as_ref().ok_or(("RunContainerError", "the pod sandbox no longer exists".to_string()))?;
         let ip = sandbox.ips.join(",");
         let node = &self.shared.options.node;
-        let (address, allocatable) = (node.addresses().join(","), node::allocatable(node));
+        let (address, allocatable) = (self.shared.node.addresses().join(","), node::allocatable(node));
         let config = |message: String| ("CreateContainerConfigError", message);
         // An ephemeral container can need a feature that its pod did not.
         self.check_features(self.handler().unwrap_or("")).map_err(config)?;
