@@ -68,9 +68,14 @@ pub fn is_too_old(node: &Summary) -> bool {
     !node.boot_id.is_empty() && !node.has_capability(CAPABILITY) && !node.has_capability(CAPABILITY_DETACHED)
 }
 
-/// Validates a write that switches encryption on in an existing cluster.
+/// Validates a write that switches encryption on or off in an existing cluster.
 pub(super) fn validate_switch(data: &Value, objects: &dyn Objects, errors: &mut FieldErrors) {
     let is_on = Settings::parse(data, &mut FieldErrors::default()).is_on;
+    // Replacing the ConfigMap with an older copy must not switch it off.
+    if Settings::of(objects).is_on && data.text(ENCRYPTION).is_empty() {
+        let why = "cannot be removed while encryption is on; keep \"wireguard\", or run `balsa network encryption off`";
+        return errors.forbidden(format!("data[{ENCRYPTION}]"), why);
+    }
     if !is_on || Settings::of(objects).is_on || objects.get(&network::key()).is_none() {
         return;
     }

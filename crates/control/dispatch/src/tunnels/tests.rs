@@ -137,3 +137,13 @@ async fn an_old_worker_blocks_the_switch_and_cannot_join_after_it() {
     let encrypted = Cluster::new("wireguard").await.front.store.view();
     assert!(admit(&encrypted, "n3", &hello(3, "network")).unwrap_err().message.contains("too old"));
 }
+
+#[tokio::test]
+async fn only_an_explicit_value_switches_encryption_off() {
+    let view = Cluster::new("wireguard").await.front.store.view();
+    for (mode, is_valid) in [("", false), ("off", true)] {
+        let mut errors = FieldErrors::default();
+        network::validate(&settings(mode), &view, &mut errors);
+        assert_eq!(errors.is_empty(), is_valid);
+    }
+}
