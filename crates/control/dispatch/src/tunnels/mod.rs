@@ -10,7 +10,7 @@ use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
 use objects::encryption::{CAPABILITY, SINCE, Settings};
-use objects::kinds::node::{CAPABILITY_DETACHED, internal_addresses, tunnel_addresses};
+use objects::kinds::node::{CAPABILITY_DETACHED, Summary, internal_addresses, tunnel_addresses};
 use objects::views::{Node, NodeAddress, PodStatus};
 use objects::{Key, Record, Status, Value, json, registry};
 use protos::dispatch as pb;
@@ -61,6 +61,33 @@ fn registration(view: &View, node: &Record, origin: Origin, report: Option<&pb::
     Some(Registration { identity: TunnelIdentity { key, seen_at, generation: origin.generation }, phase })
 }
 
+fn write(record: &Record, new: Option<Registration>) -> Option<state::Op> {
+    let mut node = record.value();
+    match new {
+        Some(new) => Node::edit(&mut node).metadata().annotations().insert(ANNOTATION, json!(new).to_string()),
+        None => drop(Node::edit(&mut node).metadata().annotations().remove_key(ANNOTATION)),
+    }
+    show_addresses(&mut node);
+    api::change(record, node)
+}
+
+/// Removes the registrations of the nodes that have missed the end of encryption. Their phases would make the next
+/// switch skip its steps.
+async fn unregister_absent(front: &Front) -> Result<(), store::Error> {
+    let is_outdated = |view: &View, node: &Record| {
+        Registration::of(node).is_some() && Summary::of(node).ready != "True" && !Settings::of(view).is_on
+    };
+    let view = front.store.view();
+    let outdated = view.list(registry::NODE, "", None).filter(|node| is_outdated(&view, node));
+    let keys = Vec::from_iter(outdated.map(|node| node.key.clone()));
+    drop(view);
+    for key in keys {
+        intake::update(front, &key, |view, node| Ok(if is_outdated(view, node) { write(node, None) } else { None }))
+            .await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn register(
     front: &Front,
     (name, hello): (&str, &pb::Hello),
@@ -76,13 +103,7 @@ pub(crate) async fn register(
         {
             return None;
         }
-        let mut node = record.value();
-        match new {
-            Some(new) => Node::edit(&mut node).metadata().annotations().insert(ANNOTATION, json!(new).to_string()),
-            None => drop(Node::edit(&mut node).metadata().annotations().remove_key(ANNOTATION)),
-        }
-        show_addresses(&mut node);
-        api::change(record, node)
+        write(record, new)
     };
     // Most reports change nothing, and need no read from the leader.
     let (key, view) = (Key::new(registry::NODE, "", name), front.store.view());
@@ -90,6 +111,9 @@ pub(crate) async fn register(
         return Ok(());
     }
     drop(view);
+    if report.is_some_and(|report| report.phase == Phase::Off.name()) {
+        unregister_absent(front).await?;
+    }
     intake::update(front, &key, |view, record| Ok(decide(view, record))).await
 }
 

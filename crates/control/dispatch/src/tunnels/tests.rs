@@ -147,3 +147,16 @@ async fn only_an_explicit_value_switches_encryption_off() {
         assert_eq!(errors.is_empty(), is_valid);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_is_down_does_not_make_the_next_switch_skip_phases() {
+    let (mut cluster, key) = (Cluster::of_two("wireguard").await, Key::new(registry::NODE, "", "n2"));
+    cluster.report(2, 2, "Enforced").await;
+    let mut node = cluster.front.store.view().get(&key).unwrap().value();
+    node["status"]["conditions"][0]["status"] = "Unknown".into();
+    cluster.put(key, node).await;
+    cluster.put(network::key(), settings("off")).await;
+    cluster.report(1, 1, "Off").await;
+    cluster.put(network::key(), settings("wireguard")).await;
+    assert_eq!(cluster.seen.settings.encryption.phase, Phase::Accepting);
+}
