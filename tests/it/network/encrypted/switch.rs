@@ -74,6 +74,8 @@ pub(super) fn on_and_off_under_load(lab: &Lab) {
             assert_eq!(has_marker(&frames), !is_encrypted, "{command}: {} -> {ip}:{}", client.name, ports[0]);
         }
     }
+    lab.shell("worker-1", "cd /proc/sys/net/ipv4/conf/all; echo 1 | tee rp_filter src_valid_mark");
+    paths.iter().for_each(|(client, ip, ports)| request(client, (*ip, ports[0]).into()));
     check("encrypted", &all_paths(lab));
     let ip = lab.pod_ips("web-2")[0];
     check("a node's source", &[lab.on_node(1).tcp(ip, 8080).reaches(&WEB[1..]).seen_as(lab.node_ip(1, Family::V4))]);

@@ -4,10 +4,11 @@ use crate::Error;
 use crate::command::{batch, run};
 use crate::host::{has_interface, read_setting, write_setting};
 use ipnet::IpNet;
-use mesh::DEVICE;
 use mesh::status::Backend;
+use mesh::{DEVICE, PublicKey};
 use netplan::encryption::{Plan, TUNNEL_MARK};
 use netplan::host::Link;
+use std::collections::BTreeMap;
 
 /// Before the rules of Tailscale and wg-quick.
 const RULE_PRIORITY: u16 = 98;
@@ -36,8 +37,8 @@ async fn set_rule(family: &str, is_wanted: bool) -> Result<(), Error> {
     run("ip", &Vec::from_iter(command.split(' ')), "").await.map(drop)
 }
 
-/// `smallest_mtu` is that of the narrowest path.
-pub(super) async fn configure(plan: &Plan, links: &[Link], smallest_mtu: u16) -> Result<(), Error> {
+/// `mtus` has the peers whose paths need smaller packets.
+pub(super) async fn configure(plan: &Plan, links: &[Link], mtus: &BTreeMap<PublicKey, u16>) -> Result<(), Error> {
     let mut lines = vec![format!("link set {DEVICE} mtu {} up", plan.config.mtu)];
     // After a restore, the node may get other subnets.
     let present =
@@ -46,13 +47,23 @@ pub(super) async fn configure(plan: &Plan, links: &[Link], smallest_mtu: u16) ->
         lines.extend([DEVICE, "lo"].map(|device| format!("address flush dev {device} to {}", stale.network)));
     }
     for address in &plan.tunnel_addresses {
-        let (family, everything, options) =
-            if address.is_ipv4() { ("-4", "0.0.0.0/0", "") } else { ("-6", "::/0", " nodad") };
+        let (family, options) = if address.is_ipv4() { ("-4", "") } else { ("-6", " nodad") };
         // The copy on loopback keeps the node's connections open when encryption is switched off.
         let network = IpNet::from(*address);
         lines.extend([DEVICE, "lo"].map(|device| format!("address replace {network} dev {device}{options}")));
-        lines.push(format!("route replace {everything} dev {DEVICE} mtu {smallest_mtu} table {TABLE}"));
         set_rule(family, true).await?;
+    }
+    // With `src_valid_mark`, a default route here would make the reverse path filter drop the pods' packets.
+    for peer in &plan.config.peers {
+        let mtu = mtus.get(&peer.key).unwrap_or(&plan.config.mtu);
+        let is_routed =
+            |subnet: &&IpNet| plan.rules.hosts.contains(&subnet.addr()) && plan.rules.sources.contains_key(subnet);
+        lines.extend(
+            peer.subnets
+                .iter()
+                .filter(is_routed)
+                .map(|host| format!("route replace {host} dev {DEVICE} mtu {mtu} table {TABLE}")),
+        );
     }
     batch("ip", &lines).await?;
     // WireGuard has checked the source. The main route to a node's address uses another device.

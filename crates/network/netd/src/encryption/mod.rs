@@ -126,7 +126,7 @@ impl Encryption {
         } else {
             self.applied = Some(settings);
         }
-        device::configure(plan, links, self.mtus.values().copied().fold(plan.config.mtu, u16::min)).await
+        device::configure(plan, links, &self.mtus).await
     }
 
     /// Runs after the rules are in effect, and before the routes move.
