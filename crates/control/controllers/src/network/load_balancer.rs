@@ -4,6 +4,7 @@
 use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
+use netplan::registration::Registration;
 use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
@@ -207,7 +208,15 @@ fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, co
         });
         api::set_condition(service, condition);
     }
-    let names = || nodes.iter().map(|(name, _)| *name);
+    // A node behind NAT is at another site than the pool, unless all nodes are.
+    let is_remote = |name: &str, addresses: &[IpAddr]| {
+        let node = context.view.get(&Key::new(registry::NODE, "", name));
+        node.and_then(|node| Registration::of(node)).is_some_and(|own| !addresses.contains(&own.identity.seen_at))
+    };
+    let are_all_remote = nodes.iter().all(|(name, addresses)| is_remote(name, addresses));
+    let names = || {
+        nodes.iter().filter(|(name, addresses)| are_all_remote || !is_remote(name, addresses)).map(|(name, _)| *name)
+    };
     let current = names().find(|name| Some(*name) == old.annotation(ANNOUNCED_BY));
     // Rendezvous hashing spreads the Services over the nodes.
     let Some(node) = current.or_else(|| names().max_by_key(|name| Sha256::digest(format!("{} {name}", record.key))))

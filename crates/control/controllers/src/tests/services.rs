@@ -278,3 +278,17 @@ fn ingresses_can_share_an_address_that_moves_to_a_node_with_a_proxy() {
     assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.3"]);
     assert_eq!(cluster.get(&service), None);
 }
+
+#[test]
+fn a_node_behind_nat_announces_an_address_only_if_no_other_can() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    cluster.entry_node(1);
+    cluster.change(&Key::new(registry::NODE, "", "n1"), |node| {
+        let tunnel = json!({"key": "A".repeat(43) + "=", "seen_at": "203.0.113.1", "generation": 0});
+        node["metadata"]["annotations"][netplan::registration::ANNOTATION] = tunnel.to_string().into();
+    });
+    let service = cluster.service("a", json!({"type": "LoadBalancer"}));
+    assert_eq!(cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY), Some("n1"));
+    cluster.entry_node(2);
+    assert_eq!(cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY), Some("n2"));
+}
