@@ -7,7 +7,7 @@ use cli_support::output::Format;
 use cli_support::rest::Rest;
 use futures::StreamExt;
 use mesh::Phase;
-use mesh::status::{Backend, Peer, Status};
+use mesh::status::{Backend, PathState, Peer, Status};
 use serde::Serialize;
 
 /// Checking all pairs costs the square of the number of nodes.
@@ -45,6 +45,16 @@ async fn ask(rest: &Rest, (name, worker): (String, Worker), page: &str) -> NodeS
     node
 }
 
+fn problem(tunnel: &Status) -> Option<&'static str> {
+    if tunnel.peers.iter().all(|peer| peer.path != PathState::Unreachable) {
+        return None;
+    }
+    if tunnel.relays.iter().any(|relay| relay.carries_data) {
+        return Some("a peer is unreachable; run `balsa doctor` on both nodes");
+    }
+    Some("no reachable member relays; check `relays` in the ConfigMap kube-system/balsa-network")
+}
+
 fn node_row(node: &NodeStatus) -> Vec<Option<String>> {
     let tunnel = node.tunnel.as_ref();
     vec![
@@ -53,7 +63,7 @@ fn node_row(node: &NodeStatus) -> Vec<Option<String>> {
         tunnel.map(|tunnel| if tunnel.backend == Backend::Kernel { "kernel" } else { "userspace" }.into()),
         Some(if node.behind_nat { "yes" } else { "no" }.into()),
         tunnel.map(|tunnel| tunnel.relays.iter().filter(|relay| relay.carries_data).count().to_string()),
-        node.error.clone(),
+        node.error.clone().or_else(|| problem(tunnel?).map(String::from)),
     ]
 }
 
@@ -107,4 +117,15 @@ pub(super) async fn print(rest: &Rest, names: &[String], output: Format) -> Resu
         table(&["FROM", "TO", "PATH", "VIA", "ROUND TRIP", "HANDSHAKE", "MTU"], paths);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_relay_is_a_problem_only_if_a_peer_needs_it() {
+        let of = |path: &str| problem(&serde_json::from_value(objects::json!({"peers": [{"path": path}]})).unwrap());
+        assert!(of("direct").is_none() && of("unreachable").unwrap().contains("`relays`"));
+    }
 }
