@@ -24,7 +24,7 @@ struct Worker {
     n_sessions: u64,
     n_reports: u64,
     digests: pb::FeedDigests,
-    /// Nobody has its private key.
+    /// Random bytes. A simulated worker has no private key.
     public_key: [u8; 32],
 }
 
