@@ -73,7 +73,7 @@ impl Link {
             let host = namespace(name);
             ip(&format!("netns add {host}"));
             ip(&format!("-n {host} link set lo up"));
-            ip(&format!("link add name eth0 netns {host} type veth peer name {name} netns {switch}"));
+            ip(&format!("-n {host} link add name eth0 type veth peer name {name} netns {switch}"));
             ip(&format!("-n {switch} link set {name} master br0 up"));
             ip(&format!("-n {host} addr add {}/64 dev eth0 nodad", address(i)));
             ip(&format!("-n {host} link set eth0 up"));

@@ -39,7 +39,7 @@ pub(crate) fn connect(topology: &Topology, name: &str, nat: Nat) -> Result<()> {
         ip(&format!("netns del {worker}"))?;
     }
     make_namespace(&worker)?;
-    ip(&format!("link add name eth0 netns {worker} type veth peer name lan netns {router}"))?;
+    ip(&format!("-n {worker} link add name eth0 type veth peer name lan netns {router}"))?;
     for (namespace, device, address) in [(&router, "lan", ROUTER_ADDRESS), (&worker, "eth0", WORKER_ADDRESS)] {
         ip(&format!("-n {namespace} addr add {address}/24 dev {device}"))?;
         ip(&format!("-n {namespace} link set {device} up"))?;

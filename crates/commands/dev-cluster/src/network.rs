@@ -127,7 +127,7 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
             ip(&format!("netns del {namespace}"))?;
         }
         make_namespace(&namespace)?;
-        ip(&format!("link add name eth0 netns {namespace} type veth peer name {name} netns {switch}"))?;
+        ip(&format!("-n {namespace} link add name eth0 type veth peer name {name} netns {switch}"))?;
         ip(&format!("-n {switch} link set {name} master br0 up"))?;
         ip(&format!("-n {namespace} addr add {}/24 dev eth0", topology.address(name)))?;
         ip(&format!("-n {namespace} link set eth0 up"))?;
