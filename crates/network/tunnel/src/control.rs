@@ -23,6 +23,8 @@ use tokio::time::{sleep, timeout};
 /// In the worker's run directory.
 pub(crate) const SOCKET: &str = "tunnel.sock";
 pub(crate) const EXCHANGE_MAX: Duration = Duration::from_secs(5);
+/// A process that misses this limit is replaced, so it must suffice on an overloaded host.
+const START_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -124,11 +126,14 @@ impl Process<'_> {
         let mut child = command.spawn()?;
         let listening = async {
             while self.pid().await?.is_none() {
+                if let Some(status) = child.try_wait()? {
+                    return Err(io::Error::other(format!("the tunnel process ended with {status}")));
+                }
                 sleep(POLL).await;
             }
             Ok(())
         };
-        let Ok(result) = timeout(EXCHANGE_MAX, listening).await else {
+        let Ok(result) = timeout(START_MAX, listening).await else {
             return child.start_kill().and(Err(ErrorKind::TimedOut.into()));
         };
         result
