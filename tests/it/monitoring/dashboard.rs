@@ -10,6 +10,20 @@ use std::process::{Command, Stdio};
 
 const HTML: &str = "<img src=x onerror=document.title=1><b id=injected>bold</b>";
 
+/// Starts `balsa ui`, and returns it with its URL.
+pub(crate) fn serve(cluster: &Cluster) -> (Running, String) {
+    let mut ui = Running(
+        Command::new(binary())
+            .args(["ui", "--no-browser", "--dir"])
+            .arg(&cluster.dir)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
+    let line = BufReader::new(ui.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    (ui, line.strip_prefix("Dashboard: ").unwrap().into())
+}
+
 /// Presses the button whose question contains `question`, and confirms.
 fn press(browser: &mut Browser, question: &str, number: u32) {
     let script = format!(
@@ -24,7 +38,7 @@ fn click(browser: &mut Browser, label: &str) {
     assert_eq!(browser.run(&format!("{all}.find((one) => one.textContent.startsWith('{label}')).click(); true")), true);
 }
 
-fn open(browser: &mut Browser, page: &str, text: &str) {
+pub(crate) fn open(browser: &mut Browser, page: &str, text: &str) {
     browser.run(&format!("location.hash = '#/{page}'; document.querySelector('main').replaceChildren()"));
     browser.wait_for(text);
 }
@@ -122,16 +136,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     cluster.put("Ingress", "front", json!({"spec": {"defaultBackend": backend}}));
     cluster.ready("markup", &Value::Null);
 
-    let mut ui = Running(
-        Command::new(binary())
-            .args(["ui", "--no-browser", "--dir"])
-            .arg(&cluster.dir)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
-    let line = BufReader::new(ui.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-    let url = line.strip_prefix("Dashboard: ").unwrap();
+    let (_ui, url) = serve(cluster);
     let (address, token) = url.trim_start_matches("http://").split_once("/#token=").unwrap();
     let status = |headers: &str| {
         http(address.parse().unwrap(), &format!("GET /cluster/api/v1/pods HTTP/1.0\r\n{headers}"), "").unwrap().0
@@ -157,6 +162,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
         ("events", "FailedScheduling"),
         ("deployments/default/web", "Revisions"),
         ("routes", "default/front"),
+        ("network", "Encryption is off"),
         ("storage", "default/unbound"),
         ("config", "default/login"),
         ("custom", "Custom resources"),

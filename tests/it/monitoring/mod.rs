@@ -1,11 +1,11 @@
 //! Autoscaling, metrics, logs, debugging and the dashboard, with real containers.
 
 mod autoscaling;
-mod browser;
-mod dashboard;
+pub(crate) mod browser;
+pub(crate) mod dashboard;
 mod kubelet;
 mod logs;
-mod prometheus;
+pub(crate) mod prometheus;
 
 use crate::cluster::Cluster;
 use std::io::{Read, Write};
@@ -50,7 +50,7 @@ fn applications_are_scaled_monitored_and_debugged() {
     let Some(cluster) = crate::workloads::cluster("applications_are_scaled_monitored_and_debugged", 3, 3) else {
         return;
     };
-    let server = prometheus::Server::start(&cluster);
+    let server = prometheus::Server::start(&cluster, cluster.host_ip());
     std::thread::scope(|scope| {
         scope.spawn(|| autoscaling::replicas_follow_cpu(&cluster));
         scope.spawn(|| autoscaling::replicas_follow_requests_from_zero(&cluster));

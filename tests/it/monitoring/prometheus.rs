@@ -5,11 +5,11 @@ use crate::cluster::Cluster;
 use crate::workloads::PATIENCE;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-pub(super) struct Server {
+pub(crate) struct Server {
     pub(super) address: SocketAddr,
     dir: PathBuf,
     _process: Running,
@@ -20,7 +20,7 @@ fn shipped(name: &str) -> String {
 }
 
 impl Server {
-    pub(super) fn start(cluster: &Cluster) -> Server {
+    pub(crate) fn start(cluster: &Cluster, listen: Ipv4Addr) -> Server {
         let dir = cluster.dir.join("prometheus");
         std::fs::create_dir(&dir).unwrap();
         let reader = dir.join("kubeconfig").display().to_string();
@@ -48,7 +48,7 @@ impl Server {
         assert!(!settings.contains("\"10.0.0."), "{settings}");
         std::fs::write(dir.join("prometheus.yml"), settings).unwrap();
         std::fs::write(dir.join("alerts.yml"), shipped("alerts.yml")).unwrap();
-        let address = TcpListener::bind((cluster.host_ip(), 0)).unwrap().local_addr().unwrap();
+        let address = TcpListener::bind((listen, 0)).unwrap().local_addr().unwrap();
         let mut command = Command::new("prometheus");
         command.args([
             "--config.file=prometheus.yml",
@@ -59,7 +59,11 @@ impl Server {
         Server { address, _process: Running(command.current_dir(&dir).spawn().expect("Prometheus is installed")), dir }
     }
 
-    fn query(&self, query: &str) -> Vec<Value> {
+    pub(crate) fn is_ready(&self) -> bool {
+        http(self.address, "GET /-/ready HTTP/1.0", "").is_ok_and(|(status, _)| status == 200)
+    }
+
+    pub(crate) fn query(&self, query: &str) -> Vec<Value> {
         let body: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let (status, response) = http(
             self.address,

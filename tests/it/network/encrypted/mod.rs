@@ -1,6 +1,7 @@
 //! The encrypted network: on one link, and behind NAT.
 
 mod nat;
+mod observing;
 mod switch;
 
 use super::lab::{Lab, items};
@@ -21,6 +22,8 @@ fn behind_nat() {
     const STAGES: &[&[Scenario]] = &[
         scenarios![nat::random_ports_and_blocked_udp],
         scenarios![nat::a_node_has_a_unique_address],
+        scenarios![observing::the_dashboard_shows_each_path, observing::the_doctor_names_blocked_ports],
+        scenarios![observing::an_unreachable_peer_raises_the_alert],
         scenarios![nat::a_connection_survives_its_relay],
         scenarios![nat::a_connection_survives_new_addresses],
         scenarios![nat::a_narrow_path_gets_its_mtu],

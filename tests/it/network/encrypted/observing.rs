@@ -1,0 +1,48 @@
+//! What operators see of two workers whose routers block UDP.
+
+use super::wait_for_paths;
+use crate::cluster::binary;
+use crate::monitoring::browser::Browser;
+use crate::monitoring::{dashboard, prometheus};
+use crate::network::lab::Lab;
+use crate::network::probe::{PATIENCE, eventually};
+use serde_json::{Value, json};
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+pub(super) fn the_dashboard_shows_each_path(lab: &Lab) {
+    let (_ui, url) = dashboard::serve(&lab.cluster);
+    let browser = &mut Browser::start(&lab.cluster.dir.join("chromium"));
+    browser.call("Page.navigate", json!({"url": url}));
+    browser.wait_for("Masters");
+    dashboard::open(browser, "network", "relayed");
+    for (from, to) in [(1, 2), (2, 1)] {
+        let row = format!(r"/worker-{from}\s+worker-{to}\s+relayed\s+master-\d\s+[\d.]+ ms\s+\d+ s ago/");
+        browser.wait_until(&format!("{row}.test(document.body.innerText)"));
+    }
+    browser.capture("network");
+    assert_eq!(browser.errors, [Value::Null; 0]);
+}
+
+pub(super) fn the_doctor_names_blocked_ports(lab: &Lab) {
+    let config = lab.cluster.dir.join("nodes/worker-1/config.yaml");
+    let expected = ["udp/51871 is blocked on the way to worker-2", "no relay responds on udp/6443"];
+    eventually(PATIENCE, || {
+        let doctor = || Command::new(binary()).args(["doctor", "--config"]).arg(&config).output().unwrap();
+        let report = String::from_utf8(lab.on_node(1).enter(doctor).stdout).unwrap();
+        if expected.iter().all(|text| report.contains(text)) { Ok(()) } else { Err(report) }
+    });
+}
+
+pub(super) fn an_unreachable_peer_raises_the_alert(lab: &Lab) {
+    let server = prometheus::Server::start(&lab.cluster, Ipv4Addr::LOCALHOST);
+    lab.cluster.wait("Prometheus", PATIENCE, || server.is_ready() && server.query("balsa_tunnel_up == 1").len() == 2);
+    for (relays, path, n_alerts) in [("none", "unreachable", 2), ("", "relayed", 0)] {
+        lab.configure("relays", relays);
+        eventually(PATIENCE, || {
+            wait_for_paths(lab, PATIENCE, |found| found["path"] == path);
+            let alerts = server.query(r#"ALERTS{alertname="BalsaTunnelDown"}"#);
+            if alerts.len() == n_alerts { Ok(()) } else { Err(format!("{alerts:?}")) }
+        });
+    }
+}
