@@ -397,7 +397,7 @@ mod tests {
             profile: None,
             pod_network: None,
             load_balancer_pool: None,
-            encrypt_network: false,
+            encrypt_network: true,
         };
         DataDir::create(&path("data-worker")).unwrap().write("photo.jpg", "").unwrap();
         assert!(init(&args).is_err() && !path("data").exists() && !path("etc/worker.yaml").exists());
@@ -406,5 +406,7 @@ mod tests {
         let worker = member::config::WorkerConfig::load(&path("etc/worker.yaml")).unwrap();
         assert_eq!(Token::parse(&worker.token.unwrap()).unwrap().role, Role::Worker);
         assert!(worker.masters == ["127.0.0.1:6443"] && path("data/admin.kubeconfig").exists());
+        let master = member::config::MasterConfig::load(&path("etc/master.yaml")).unwrap();
+        assert_eq!(master.network_entries()["encryption"], "wireguard");
     }
 }
