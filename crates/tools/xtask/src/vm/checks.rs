@@ -7,7 +7,7 @@ use std::time::Duration;
 
 type Check = fn(&Lab) -> Result<String>;
 
-pub(super) const ALL: [(&str, Check); 11] = [
+pub(super) const ALL: [(&str, Check); 12] = [
     ("CPU shares", cpu_follows_requests),
     ("memory hog", a_memory_hog_is_killed_alone),
     ("crun", a_pod_runs_under_crun),
@@ -17,6 +17,7 @@ pub(super) const ALL: [(&str, Check); 11] = [
     ("ext4 quotas", super::quotas::on_ext4),
     ("backup", super::backups::a_quota_volume_survives_a_reset_during_its_backup),
     ("WireGuard", super::wireguard::the_back_ends_exchange_traffic),
+    ("NAT", super::wireguard::the_kernels_back_end_works_behind_nat),
     ("reboot", a_reboot_stops_and_restarts_pods),
     ("systemd driver", the_hosts_containerd_has_limits_metrics_and_fencing),
 ];

@@ -13,10 +13,10 @@ fn on_worker(lab: &Lab, n: u8, script: &str) -> Result<String> {
 }
 
 /// Waits until both workers use a path whose description starts with `via`, and sends full packets both ways.
-fn exchange(lab: &Lab, via: &str) -> Result<()> {
+fn exchange(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
     wait(&format!("a path via {via}"), || {
         let status: Value = serde_json::from_str(&balsa(lab, "network status -o json")?)?;
-        for (i, backend) in ["kernel", "userspace"].into_iter().enumerate() {
+        for (i, backend) in backends.into_iter().enumerate() {
             let (node, path) = (&status["nodes"][i], &status["nodes"][i]["peers"][0]);
             let has_path = path["via"].as_str().is_some_and(|text| text.starts_with(via));
             ensure!(node["backend"] == backend && has_path && path["handshakeAgeSeconds"].is_u64(), "{status}");
@@ -38,7 +38,17 @@ fn exchange(lab: &Lab, via: &str) -> Result<()> {
     Ok(())
 }
 
-fn check(lab: &Lab) -> Result<String> {
+/// Runs `work` while worker-2 drops the tunnel's datagrams in an nftables family.
+fn while_blocked(lab: &Lab, family: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    // Relayed packets reach the kernel's WireGuard at the same port, through loopback.
+    let chain = "chain input { type filter hook input priority 0; iifname eth0 udp dport 51871 drop; }";
+    on_worker(lab, 2, &format!("nft 'table {family} blocked {{ {chain}; }}'"))?;
+    work()?;
+    on_worker(lab, 2, &format!("nft delete table {family} blocked")).map(drop)
+}
+
+fn mixed_on_one_link(lab: &Lab) -> Result<String> {
+    let backends = ["kernel", "userspace"];
     let up = "dev up --masters 1 --workers 2 --ip-family dual --profile slow-disk";
     wait("the inner cluster", || balsa(lab, up).map(Some))?;
     // A worker keeps the kind of device that it finds.
@@ -48,19 +58,33 @@ fn check(lab: &Lab) -> Result<String> {
     lab.machine.run("rm /root/inner/nodes/worker-2/data/feed")?;
     wait("worker-2", || balsa(lab, up).map(Some))?;
     for (family, via) in [("ip6", "10.128."), ("inet", "master-1"), ("ip", "[fd00:")] {
-        let chain = "chain input { type filter hook input priority 0; udp dport 51871 drop; }";
-        on_worker(lab, 2, &format!("nft 'table {family} blocked {{ {chain}; }}'"))?;
-        exchange(lab, via)?;
-        on_worker(lab, 2, &format!("nft delete table {family} blocked"))?;
+        while_blocked(lab, family, || exchange(lab, backends, via))?;
     }
     balsa(lab, "network rotate-keys")?;
-    exchange(lab, "")?;
+    exchange(lab, backends, "")?;
     Ok("IPv4 and IPv6 passed both ways: directly in each family, through a relay, and with new keys".into())
 }
 
-pub(super) fn the_back_ends_exchange_traffic(lab: &Lab) -> Result<String> {
+fn kernels_behind_nat(lab: &Lab) -> Result<String> {
+    let backends = ["kernel"; 2];
+    let up = "dev up --masters 1 --workers 2 --nat keep-ports --profile slow-disk";
+    wait("the inner cluster", || balsa(lab, up).map(Some))?;
+    while_blocked(lab, "inet", || exchange(lab, backends, "master-1"))?;
+    exchange(lab, backends, "10.128.")?;
+    Ok("packets passed both ways: through a relay, and then directly through two NATs".into())
+}
+
+fn with_inner_cluster(lab: &Lab, check: fn(&Lab) -> Result<String>) -> Result<String> {
     let logs = || lab.machine.run("tail -n 20 /root/inner/nodes/worker-*/log").unwrap_or_default();
     let result = check(lab).with_context(logs);
     let removed = balsa(lab, "dev down");
     result.and_then(|seen| removed.map(|_| seen))
+}
+
+pub(super) fn the_back_ends_exchange_traffic(lab: &Lab) -> Result<String> {
+    with_inner_cluster(lab, mixed_on_one_link)
+}
+
+pub(super) fn the_kernels_back_end_works_behind_nat(lab: &Lab) -> Result<String> {
+    with_inner_cluster(lab, kernels_behind_nat)
 }
