@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::IpAddr;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
@@ -25,12 +25,6 @@ pub(crate) fn interfaces() -> Result<Vec<Interface>> {
 
 pub(crate) fn name() -> Result<String> {
     Ok(nix::unistd::gethostname().context("reading the host name")?.to_string_lossy().to_lowercase())
-}
-
-/// The address from which the kernel would send to `peer`. Connecting a UDP socket sends nothing.
-pub(crate) fn source_for(peer: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
 }
 
 /// The interface whose network contains `address`.

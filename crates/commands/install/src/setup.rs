@@ -133,7 +133,7 @@ impl Draft {
         let interfaces = host::interfaces()?;
         self.fields["address"] = match &args.address {
             Some(address) => bare_address("--address", address)?,
-            None => host::choose(&interfaces, vip, host::source_for(peer))?.to_string(),
+            None => host::choose(&interfaces, vip, netd::source_for(peer))?.to_string(),
         }
         .into();
         if let Some(vip) = vip.filter(|_| self.role == Role::Master) {

@@ -7,7 +7,7 @@ use netplan::host::{Host, Link, ROUTE_PROTOCOL, Tunnel, mac};
 use netplan::{BRIDGE, TUNNEL, TUNNEL_PORT};
 use nix::sys::socket::SockaddrStorage;
 use serde::Deserialize;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 #[derive(Deserialize)]
@@ -40,6 +40,12 @@ pub(crate) async fn links() -> Result<Vec<Link>, Error> {
         networks.map(|network| Link { name: interface.ifname.clone(), network, mtu: interface.mtu })
     });
     Ok(links.collect())
+}
+
+/// The address from which the kernel would send to `peer`. Connecting a UDP socket sends nothing.
+pub fn source_for(peer: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
 }
 
 /// An address of this machine with its prefix length.

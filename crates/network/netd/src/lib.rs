@@ -19,7 +19,7 @@ pub mod resolv;
 mod stamps;
 
 pub use edge::Counters as IngressCounts;
-pub use host::{filter_bridges, network_of};
+pub use host::{filter_bridges, network_of, source_for};
 pub use proxy::Ports as IngressPorts;
 
 use listeners::Task;

@@ -68,17 +68,16 @@ fn inspect(dir: &Path, addresses: &[String]) -> Fitness {
 /// Replaces each address that the host has lost with the one from which it reaches a master. `None` if there is no
 /// change, or no address is left.
 fn moved(configured: &[String], masters: &[SocketAddr]) -> Option<Vec<String>> {
-    // Connecting a UDP socket sends nothing.
-    let source_for = |master: &SocketAddr| {
-        let socket = UdpSocket::bind(if master.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-        socket.connect(master).and_then(|()| socket.local_addr()).ok().map(|source| source.ip())
-    };
     let current = |address: &String| {
         if !lacks_address(address) {
             return Some(address.clone());
         }
         let in_family = masters.iter().filter(|master| master.is_ipv6() == address.contains(':'));
-        in_family.filter_map(source_for).find(|source| !source.is_loopback()).map(|source| source.to_string())
+        in_family
+            .copied()
+            .filter_map(netd::source_for)
+            .find(|source| !source.is_loopback())
+            .map(|source| source.to_string())
     };
     Some(Vec::from_iter(configured.iter().filter_map(current))).filter(|now| !now.is_empty() && now != configured)
 }
