@@ -27,7 +27,9 @@ impl Machine {
         let mut command = Command::new("qemu-system-x86_64");
         command.args(["-accel", "tcg", "-cpu", "max", "-m", "1536", "-display", "none", "-nodefaults"]);
         command.args(["-kernel", "vmlinuz", "-initrd", "initrd.img"]);
-        command.args(["-append", "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 net.ifnames=0 mitigations=off"]);
+        // At random addresses, QEMU would translate a program's code again for each process.
+        let options = "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps";
+        command.args(["-append", options]);
         command.args([
             "-drive",
             "file=disk.img,format=raw,if=none,id=d,cache=unsafe",
