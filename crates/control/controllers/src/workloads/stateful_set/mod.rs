@@ -258,7 +258,7 @@ impl Set<'_> {
         let at = |revision: &Revision| count(&|pod| pod.header.deletion.is_none() && is_at(pod, revision));
         let (n_pods, n_ready) = (self.pods.len() as i64, count(&|pod| pod.header.ready));
         let is_complete = [at(self.update), n_pods, n_ready] == [self.ordinals.end - self.ordinals.start; 3];
-        let current = if is_complete { self.update } else { self.current };
+        let current = if is_complete && self.rolls() { self.update } else { self.current };
         let n_serving =
             self.pods.values().map(|pod| i64::from(workload::is_serving(pod, &self.value, context.now, plan))).sum();
         let mut next = self.value.clone();
