@@ -13,7 +13,7 @@
 - ground: deliberate
   reason: An apply of a field that would be pruned fails
   matches:
-  - '^custom apply .*code: (200|409|422) != 400 .*unknown field "spec\.e"'
+  - '^custom apply .*code: (20[01]|409|422) != 400 .*unknown field "spec\.e"'
 - ground: deliberate
   reason: Managers are tracked alike in all versions
   matches:
