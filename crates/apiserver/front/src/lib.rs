@@ -98,6 +98,11 @@ pub struct Services {
 }
 
 impl Services {
+    /// Waits for the requests' heavy work, and starts no more. This must precede the shutdown of their runtime.
+    pub async fn drain(&self) {
+        self.pool.drain().await;
+    }
+
     pub fn new(provider: Option<authn::oidc::Provider>, limits: Limits, audit: Option<audit::Log>) -> Arc<Services> {
         Arc::new(Services {
             authenticator: authn::Authenticator::new(provider),

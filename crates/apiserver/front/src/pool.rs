@@ -44,6 +44,8 @@ impl Weight {
 pub(crate) struct Pool {
     slow: Semaphore,
     large: Semaphore,
+    /// The sizes of `slow` and `large`.
+    n_slots: [usize; 2],
     /// A user occupies at most half of the slow slots.
     users: Gates,
 }
@@ -52,11 +54,9 @@ impl Pool {
     pub(crate) fn new() -> Pool {
         let n_cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let n_per_user = (n_cpus / 2).max(1);
-        Pool {
-            slow: Semaphore::new(2 * n_per_user),
-            large: Semaphore::new((n_cpus / 8).max(1)),
-            users: Gates::new(n_per_user),
-        }
+        let n_slots = [2 * n_per_user, (n_cpus / 8).max(1)];
+        let [slow, large] = n_slots.map(Semaphore::new);
+        Pool { slow, large, n_slots, users: Gates::new(n_per_user) }
     }
 
     pub(crate) async fn run<T: Send>(
@@ -72,11 +72,28 @@ impl Pool {
         let _turn = crate::finish::unless_abandoned(self.users.wait(user)).await?;
         if weight == Weight::Slow {
             let _slot = self.slow.acquire().await;
-            return Ok(tokio::task::block_in_place(work));
+            return Ok(in_place(work).await);
         }
         let _slot = self.large.acquire().await;
-        tokio::task::block_in_place(|| at_low_priority(work))
+        in_place(|| at_low_priority(work)).await
     }
+
+    /// Waits for the work that has started or is queued. Later work waits forever.
+    pub(crate) async fn drain(&self) {
+        for (slots, n_slots) in [&self.slow, &self.large].into_iter().zip(self.n_slots) {
+            if let Ok(all) = slots.acquire_many(n_slots as u32).await {
+                all.forget();
+            }
+        }
+    }
+}
+
+/// Returns on one of the runtime's workers. Until then, the runtime could shut down while the task is being polled, and
+/// the task's next timer would panic.
+async fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    let result = tokio::task::block_in_place(work);
+    tokio::task::yield_now().await;
+    result
 }
 
 /// Uses a new thread, because raising a thread's priority again needs privileges.
@@ -100,6 +117,35 @@ fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, Status
 mod tests {
     use super::*;
     use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    /// Shuts a runtime down while a request with a deadline does heavy work.
+    fn panics_at_shutdown(weight: Weight) -> bool {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
+        let (pool, (started, has_started), (release, released)) =
+            (Arc::new(Pool::new()), mpsc::channel(), mpsc::channel());
+        let own = pool.clone();
+        let request = runtime.spawn(async move {
+            let work = own.run(weight, "user", move || started.send(()).map(|()| released.recv()));
+            tokio::time::timeout(Duration::from_secs(3_600), work).await
+        });
+        has_started.recv().unwrap();
+        runtime.block_on(async {
+            let mut drain = std::pin::pin!(pool.drain());
+            assert!(futures::poll!(&mut drain).is_pending());
+            release.send(()).unwrap();
+            drain.await;
+        });
+        drop(runtime);
+        futures::executor::block_on(request).is_err_and(|error| error.is_panic())
+    }
+
+    #[test]
+    fn a_drained_pool_lets_the_runtime_shut_down() {
+        for weight in [Weight::Slow, Weight::Large] {
+            assert!(!panics_at_shutdown(weight));
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn heavy_work_blocks_neither_the_runtime_nor_another_user() {

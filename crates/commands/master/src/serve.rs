@@ -71,10 +71,17 @@ pub fn run(path: &Path, controllers: Controllers) -> Result<()> {
     let seat = vip::Seat::take()?;
     let (threads, runtimes) = Threads::start()?;
     let api_runtime = cli_support::multi_thread("api", 2)?;
-    let ended = api_runtime.block_on(serve(config, (dir, site), seat, threads, controllers));
-    for runtime in runtimes.into_iter().chain([api_runtime]) {
+    let mut services = None;
+    let ended = api_runtime.block_on(serve(config, (dir, site), seat, threads, controllers, &mut services));
+    for runtime in runtimes {
         runtime.shutdown_timeout(ENDING_MAX);
     }
+    if let Some(services) = services
+        && api_runtime.block_on(async { tokio::time::timeout(ENDING_MAX, services.drain()).await }).is_err()
+    {
+        tracing::warn!("stopping with large requests still running");
+    }
+    api_runtime.shutdown_timeout(ENDING_MAX);
     ended
 }
 
@@ -162,6 +169,7 @@ async fn serve(
     seat: vip::Seat,
     threads: Threads,
     controllers: Controllers,
+    started_services: &mut Option<Arc<front::Services>>,
 ) -> Result<()> {
     let start = Start::of(&config, &dir).await?;
     let mut consensus = Consensus::begin(&config, &dir, &start, &threads.raft).await?;
@@ -172,6 +180,7 @@ async fn serve(
     }
     dir.remove_unborn()?;
     let api = Api::begin(&config, &dir, &start, &consensus, &threads).await?;
+    *started_services = Some(api.front.services.clone());
     tracing::info!(
         name = %start.identity.name, api = %config.api_addr(), peer = %config.peer_addr(), "master started"
     );
