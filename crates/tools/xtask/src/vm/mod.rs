@@ -85,6 +85,10 @@ impl Lab<'_> {
         self.machine
             .run(&format!("echo 'reserved: {{memory: 400Mi}}' >> {CONFIG}; systemctl enable --now balsa-worker"))?;
         self.import_image("/run/balsa/*/containerd.sock")?;
+        self.until_node_is_ready()
+    }
+
+    fn until_node_is_ready(&self) -> Result<()> {
         let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
         self.until("node", "vm", |node| {
             node["status"]["conditions"].as_array().is_some_and(|all| all.iter().any(is_ready))

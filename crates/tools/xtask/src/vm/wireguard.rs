@@ -24,7 +24,8 @@ fn exchange(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
         Ok(Some(()))
     })?;
     for (from, to) in [(1, 2), (2, 1)] {
-        let node: Value = serde_json::from_str(&balsa(lab, &format!("get node worker-{to} -o json"))?)?;
+        let node = wait("the Node", || balsa(lab, &format!("get node worker-{to} -o json")).map(Some))?;
+        let node: Value = serde_json::from_str(&node)?;
         for subnet in node["spec"]["podCIDRs"].as_array().context("the Node has no subnets")? {
             let (address, _) = subnet.as_str().and_then(|text| text.split_once('/')).context("a malformed subnet")?;
             on_worker(
@@ -76,9 +77,15 @@ fn kernels_behind_nat(lab: &Lab) -> Result<String> {
 
 fn with_inner_cluster(lab: &Lab, check: fn(&Lab) -> Result<String>) -> Result<String> {
     let logs = || lab.machine.run("tail -n 20 /root/inner/nodes/worker-*/log").unwrap_or_default();
+    // The emulated CPUs cannot serve the guest's own worker beside a whole cluster.
+    lab.machine.run("systemctl stop balsa-worker")?;
     let result = check(lab).with_context(logs);
     let removed = balsa(lab, "dev down");
-    result.and_then(|seen| removed.map(|_| seen))
+    let seen = result?;
+    removed?;
+    lab.machine.run("systemctl start balsa-worker")?;
+    lab.until_node_is_ready()?;
+    Ok(seen)
 }
 
 pub(super) fn the_back_ends_exchange_traffic(lab: &Lab) -> Result<String> {
