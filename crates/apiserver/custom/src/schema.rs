@@ -201,7 +201,7 @@ impl Schema {
                 errors.invalid(at("default"), node.at("default"), "must not have unknown fields");
             }
             self.fill(&mut value);
-            self.check_value(&value, None, &mut at("default"), errors);
+            self.check_default(&value, &mut at("default"), errors);
             if errors.is_empty() {
                 self.check_rules(&value, None, &mut at("default"), &mut expression::Budget(DEFAULT_COST_MAX), errors);
             }

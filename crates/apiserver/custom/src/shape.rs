@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Values that defaulting may add to an object. The default of a list item's field is repeated for each item.
 const DEFAULTED_BYTES_MAX: usize = 3 << 20;
+const INT_OR_STRING: &str = "integer,string";
 
 /// Runs `work` with a step added to the path.
 pub(crate) fn below<T>(path: &mut String, step: std::fmt::Arguments, work: impl FnOnce(&mut String) -> T) -> T {
@@ -215,13 +216,21 @@ impl Schema {
         }
     }
 
+    /// Kubernetes applies `x-kubernetes-int-or-string` to objects, and not to the defaults in their schema.
+    pub(crate) fn check_default(&self, value: &Value, path: &mut String, errors: &mut FieldErrors) {
+        let mut found = FieldErrors::default();
+        self.check_value(value, None, path, &mut found);
+        found.0.retain(|error| error.reason != "FieldValueTypeInvalid" || !error.message.contains(INT_OR_STRING));
+        errors.extend(found);
+    }
+
     pub(crate) fn check_value(&self, value: &Value, old: Option<&Value>, path: &mut String, errors: &mut FieldErrors) {
         if old == Some(value) || errors.0.len() >= FINDINGS_MAX || (value.is_null() && self.is_nullable) {
             return;
         }
         let at = shown(path);
         if !self.has_type(value) {
-            let (expected, found) = (if self.is_int_or_string { "integer,string" } else { self.ty }, type_name(value));
+            let (expected, found) = (if self.is_int_or_string { INT_OR_STRING } else { self.ty }, type_name(value));
             return errors.type_invalid(
                 at,
                 &found.into(),

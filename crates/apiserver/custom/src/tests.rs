@@ -116,6 +116,17 @@ fn a_schema_that_is_not_structural_is_rejected() {
     }
 }
 
+#[test]
+fn int_or_string_restricts_objects_and_not_defaults() {
+    let mut spec = json!({"x-kubernetes-int-or-string": true, "default": 0.5});
+    assert_eq!(findings(&spec, json!("1m"), None), "");
+    assert!(findings(&spec, json!(0.5), None).contains("must be of type integer,string"));
+    spec =
+        json!({"type": "object", "properties": {"a": spec, "b": {"type": "string"}}, "default": {"a": true, "b": 1}});
+    let problems = compile(&spec).1;
+    assert!(problems.contains("default.b") && !problems.contains("default.a"), "{problems}");
+}
+
 /// A schema, a value that fits it, and the same value with unknown fields.
 fn generate(rng: &mut Rng, depth: u32) -> [Value; 3] {
     match rng.below(if depth == 0 { 1 } else { 4 }) {
