@@ -94,7 +94,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let is_ours = volume.claim.as_ref().is_some_and(|(_, uid)| *uid == claim.uid);
         // The phase is the proof of an earlier binding, because the owner of a claim cannot write it.
         let was_ours = volume.claim.is_none() && record.header.phase.as_deref() == Some("Bound");
-        if is_ours || was_ours { None } else { volume.mismatch(&claim) }
+        // Clearing the `claimRef` of a deleted volume is how an administrator lets the deletion finish.
+        if is_ours || (was_ours && stored.header.deletion.is_none()) { None } else { volume.mismatch(&claim) }
     });
     match (stored, problem) {
         (Some(stored), None) => bind(record, stored, context, &mut plan),
