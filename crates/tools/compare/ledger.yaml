@@ -293,7 +293,9 @@
   - '^\w+ (SelfSubject(Rules)?Review .*(body\.(metadata|spec)\.|code: 400 != 201 \(no namespace)|TokenReview .*body\.status\.\S* ?\S*: .* != absent$)'
 - ground: accepted-earlier
   reason: A request that Kubernetes fails with 500 can succeed
-  matches: ['code: 500 != 20[01] \((failed to (prune|convert|create manager|create typed patch)|unable to find api field|.*(allocator not ready|spec replicas field))']
+  matches:
+  - 'code: 500 != 20[01] \((failed to (prune|convert|create manager|create typed patch)|unable to find api field|.*(allocator not ready|spec replicas field))'
+  - '\| define \{"x-kubernetes-int-or-string":true\} \| code: 599 != 201 .*connection closed'
 - ground: accepted-earlier
   reason: An unknown `includeObject` is ignored, and every kind can be selected by `metadata.namespace`
   matches:
@@ -336,7 +338,7 @@
   matches:
   - '^custom verbs \| watch \| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
   - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
-  - 'WebhookConfiguration\.webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
+  - 'WebhookConfiguration(\.| \| patch apply /)webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
   - '\.dataSource(Ref)?=\{("unknown":1)?\} \| code: 422 != 20[01] .*name: Required'
   - '(/binaryData|/data|\.binaryData|\.data|StorageClass\.parameters|Event\.related)=\{("unknown":1)?\} .*code: 422 != 200 .*(immutable|are forbidden)'
