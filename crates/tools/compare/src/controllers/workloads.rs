@@ -113,12 +113,14 @@ fn rollouts(b: &mut Builder, collection: &str, fixed: &Value, options: &Value, r
             3..6 => b.run_all(),
             6 | 7 => resize(b),
             8 | 9 => b.change_option(collection, options),
-            // A released pod keeps its name. How far Kubernetes gets past it in parallel depends on its batches.
-            _ if collection == STATEFUL_SETS && !is_ordered => {
-                b.disturb_pod(&[Run, Unready, Fail(1), Succeed, Delete, Evict])
-            }
+            _ if collection == STATEFUL_SETS => b.disturb_pod(&[Run, Unready, Fail(1), Succeed, Delete, Evict]),
             _ => b.disturb_pod(&[Run, Unready, Fail(1), Succeed, Delete, Evict, Relabel]),
         }
+    }
+    // A released pod keeps its name, and Kubernetes retries the creation with a growing delay, so later steps would not
+    // settle. How far it gets past the pod in parallel depends on its batches.
+    if is_ordered && b.rng.chance(1, 4) {
+        return b.disturb_pod(&[Relabel]);
     }
     finish(b, collection, object);
 }
