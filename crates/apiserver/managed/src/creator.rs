@@ -11,9 +11,19 @@ fn always_present(kind: &str) -> &'static [&'static str] {
     match kind {
         "CSINode" => &["spec"],
         "ControllerRevision" => &["revision"],
-        "Event" => {
-            &["source", "deprecatedSource", "involvedObject", "regarding", "reportingComponent", "reportingInstance"]
-        }
+        "Event" => &[
+            "source",
+            "deprecatedSource",
+            "involvedObject",
+            "regarding",
+            "reportingComponent",
+            "reportingInstance",
+            "eventTime",
+            "firstTimestamp",
+            "lastTimestamp",
+            "deprecatedFirstTimestamp",
+            "deprecatedLastTimestamp",
+        ],
         "NetworkPolicy" => &["spec.podSelector"],
         "PriorityClass" => &["value"],
         "StatefulSet" => &["spec.serviceName"],
@@ -28,7 +38,8 @@ pub(crate) fn of_new(shape: Shape, object: &Value) -> FieldSet {
         return fields;
     }
     let kind = Object::of(object).kind();
-    for path in always_present(kind).iter().filter(|path| objects::fields::is_zero(object.at(path))) {
+    let is_unset = |value: &Value| value.is_null() || objects::fields::is_zero(value);
+    for path in always_present(kind).iter().filter(|path| is_unset(object.at(path))) {
         disown(&mut fields, path);
     }
     if kind == "Pod" {
