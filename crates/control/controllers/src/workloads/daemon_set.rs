@@ -152,7 +152,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     set_label(&mut template, "pod-template-generation", set.annotation(TEMPLATE_GENERATION).unwrap_or("1"));
 
     let mut by_node: BTreeMap<String, Vec<Arc<Record>>> = BTreeMap::new();
-    pods.into_iter().for_each(|pod| by_node.entry(node_of(&pod)).or_default().push(pod));
+    for pod in pods.into_iter().filter(|pod| pod.header.deletion.is_none() || !is_finished(pod)) {
+        by_node.entry(node_of(&pod)).or_default().push(pod);
+    }
     let (choice, mut slots, mut surplus) =
         (NodeChoice::of(PodTemplateSpec::of(&template).spec()), Vec::new(), Vec::new());
     let predicted = predicted_pod(&template, record, context);
@@ -177,7 +179,6 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             continue;
         }
         let mut pods = by_node.remove(name).unwrap_or_default();
-        pods.retain(|pod| pod.header.deletion.is_none() || !is_finished(pod));
         let oldest = pods.iter().min_by_key(|pod| (pod.header.created, hash(pod) == newest)).map(|pod| Oldest {
             is_ready: pod.header.ready,
             is_available: workload::is_serving(pod, &set, context.now, &mut plan),
