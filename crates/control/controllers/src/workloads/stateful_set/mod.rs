@@ -213,7 +213,10 @@ impl Set<'_> {
             self.pods.iter().rev().filter(|(at, _)| !self.ordinals.contains(at)).collect();
         let is_done = surplus.is_empty();
         if self.is_ordered {
-            surplus.truncate(usize::from(surplus.iter().all(|(_, pod)| pod.header.deletion.is_none())));
+            // An available pod waits only for its successors.
+            let is_available = surplus.first().is_some_and(|(highest, _)| self.available.contains(highest));
+            let may_stop = is_available || surplus.iter().all(|(_, pod)| pod.header.deletion.is_none());
+            surplus.truncate(usize::from(may_stop));
         }
         for (_, pod) in surplus.into_iter().filter(|(_, pod)| pod.header.deletion.is_none()).take(BURST_MAX) {
             workload::delete_pod(pod, (self.record, COMPONENT), context, plan);
