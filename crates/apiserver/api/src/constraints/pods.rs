@@ -69,7 +69,16 @@ pub(super) const RULES: &[Rule] = &[
     reject("autoscaling2.HorizontalPodAutoscalerStatus", "currentReplicas desiredReplicas", Is(NonNegative)),
     reject("autoscaling2.ContainerResourceMetricSource", "container", Is(Label)),
     reject("autoscaling2.ContainerResourceMetricSource", "name", Is(Resource)),
-    reject("autoscaling2.CrossVersionObjectReference", "kind name", Is(PathSegment)),
+    reject(
+        "autoscaling2.HorizontalPodAutoscalerSpec",
+        "scaleTargetRef",
+        Needs(|spec| is_reference(&spec["scaleTargetRef"]), REFERENCE),
+    ),
+    reject(
+        "autoscaling2.ObjectMetricSource",
+        "describedObject",
+        Needs(|metric| is_reference(&metric["describedObject"]), REFERENCE),
+    ),
     tolerate("autoscaling2.HorizontalPodAutoscalerSpec", "scaleTargetRef", Needs(has_group, "must have an API group")),
     tolerate("batch.JobSpec", "parallelism", Needs(has_bounded_parallelism, "must be at most 100000")),
     warn("core.ConfigMapVolumeSource", "items", NO_NESTED_FILES),
@@ -90,6 +99,7 @@ pub(super) const RULES: &[Rule] = &[
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
+const REFERENCE: &str = "kind and name may not be '.' or '..', or contain '/' or '%'";
 const NO_NESTED_FILES: Check = Needs(has_no_nested_files, "uses one path for a file and for a directory");
 const HOST_SYSCTLS: &str = "sysctls must not be of a namespace that hostNetwork or hostIPC shares with the node";
 const AT_MOST_READY: Check = Needs(
@@ -163,6 +173,11 @@ fn counts_all(status: &Value) -> bool {
 
 fn is_indexes(value: &Value) -> bool {
     text(value).bytes().all(|byte| byte.is_ascii_digit() || b",-".contains(&byte))
+}
+
+/// The kind and the name become parts of a URL.
+fn is_reference(reference: &Value) -> bool {
+    ["kind", "name"].iter().filter_map(|field| reference.get(field)).all(|part| PathSegment.problem(part).is_none())
 }
 
 fn has_group(spec: &Value) -> bool {

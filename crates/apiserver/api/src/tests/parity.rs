@@ -367,3 +367,19 @@ fn a_search_domain_is_one_word() {
     };
     assert_eq!(["_tcp.a.example.", ".", "a b", "a\nnameserver"].map(search), [true, true, false, false]);
 }
+
+#[test]
+fn an_autoscaler_refers_to_objects_by_path_segments() {
+    let with_names = |target: &str, described: &str| {
+        let [target, described] =
+            [target, described].map(|name| json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name}));
+        let object =
+            json!({"describedObject": described, "metric": {"name": "m"}, "target": {"type": "Value", "value": "1"}});
+        let spec =
+            json!({"scaleTargetRef": target, "maxReplicas": 1, "metrics": [{"type": "Object", "object": object}]});
+        findings("horizontalpodautoscalers", json!({"spec": spec}))
+    };
+    assert_eq!(with_names("a", "a").unwrap(), "");
+    assert!(with_names("../a", "a").unwrap_err().starts_with("spec.scaleTargetRef"));
+    assert!(with_names("a", "../a").unwrap_err().starts_with("spec.metrics[0].object.describedObject"));
+}
