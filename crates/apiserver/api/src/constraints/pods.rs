@@ -12,6 +12,8 @@ pub(super) const RULES: &[Rule] = &[
     reject("core.SecretKeySelector", "name", Is(Subdomain)),
     reject("core.CSIVolumeSource", "driver", Is(Driver)),
     reject("core.CSIVolumeSource", "nodePublishSecretRef", Needs(names_its_secret, "must have a name")),
+    tolerate("core.CSIVolumeSource", "nodePublishSecretRef", Is(Subdomain)),
+    tolerate("core.PodSpec", "shareProcessNamespace", Needs(has_one_process_namespace, "has no effect with hostPID")),
     reject("core.PodDNSConfig", "searches", Needs(has_domains, "must be DNS subdomains")),
     tolerate("core.Container", "volumeDevices", UniqueBy("name")),
     tolerate("autoscaling2.MetricIdentifier", "name", Is(PathSegment)),
@@ -109,6 +111,10 @@ const AT_MOST_READY: Check = Needs(
 
 fn names_its_secret(volume: &Value) -> bool {
     volume["nodePublishSecretRef"]["name"].is_string()
+}
+
+fn has_one_process_namespace(spec: &Value) -> bool {
+    spec["shareProcessNamespace"] != true || spec["hostPID"] != true
 }
 
 fn devices(spec: &Value) -> impl Iterator<Item = &Value> {

@@ -34,6 +34,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("apiextensions.WebhookConversion", "conversionReviewVersions", UniqueBy("")),
     tolerate("apiextensions.CustomResourceDefinitionStatus", "acceptedNames", Needs(has_names, "must be DNS labels")),
     tolerate(SCHEMA, "additionalProperties", Needs(has_type, "needs the type object")),
+    tolerate(SCHEMA, "default", Needs(allows_its_default, "must be empty, because additionalProperties is false")),
     tolerate(VALIDATION, ROOT, Needs(has_no_default_name, "metadata must not have defaults")),
     tolerate(
         "apiextensions.ValidationRule",
@@ -141,6 +142,10 @@ fn has_names(status: &Value) -> bool {
 
 fn has_type(node: &Value) -> bool {
     node["type"].is_string() || node[PRESERVE] == true || node[INT_OR_STRING] == true
+}
+
+fn allows_its_default(node: &Value) -> bool {
+    node["additionalProperties"] != false || entries(&node["default"]).next().is_none()
 }
 
 fn has_no_default_name(validation: &Value) -> bool {
