@@ -179,7 +179,6 @@
 - ground: accepted-earlier
   reason: An object or list that an apply empties stays empty
   matches:
-  - '^custom apply \| patch (apply /status=\{\}|apply \||status apply).*body\.status\.n: 1 != absent$'
   - '\| patch apply \S+/volumes/\d+/\w+=\{\} .*code: 200 != 422 .*Required value'
   - '^custom apply \| patch apply.*code: 200 != 422 .*Too many: 4: must have at most 3'
   - '^apply \w+ \| patch apply.* \| body(\.\w+)+: absent != \{\}$'

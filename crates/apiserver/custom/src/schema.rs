@@ -30,7 +30,7 @@ pub struct Schema {
     /// Empty if any type is allowed.
     pub(crate) ty: &'static str,
     pub(crate) format: Box<str>,
-    pub(crate) is_nullable: bool,
+    pub is_nullable: bool,
     pub(crate) is_int_or_string: bool,
     pub(crate) keeps_unknown: bool,
     /// It has `apiVersion`, `kind` and `metadata`.

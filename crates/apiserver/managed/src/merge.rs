@@ -121,7 +121,8 @@ fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) 
 
 /// Removes what a manager `released`, unless it is still `owned`. A declared field counts as owned with any part of it.
 /// A struct of a built-in kind is removed with its last field, unless the new configuration has `wanted` it. Kubernetes
-/// leaves `null` in its place, so the parent stays. Returns the structs that were removed in this way.
+/// leaves `null` in its place, so the parent stays. An object in a custom resource is removed if a default replaces it.
+/// Returns the structs that were removed in this way.
 pub(crate) fn prune(
     shape: Shape,
     value: &mut Value,
@@ -142,7 +143,12 @@ pub(crate) fn prune(
         let had_fields = has_fields(part);
         let below = prune(shape, part, released, owned, wanted);
         let keeps_fields = has_fields(part) || below.children.values().any(|child| child.is_member);
-        let is_emptied = matches!(shape, Shape::Field(_)) && had_fields && !keeps_fields && wanted.is_empty();
+        let is_removable = match shape {
+            Shape::Field(_) => wanted.is_empty(),
+            Shape::Custom(schema) => is_declared && schema.default.is_some() && !schema.is_nullable,
+            Shape::Any | Shape::Type(_) => false,
+        };
+        let is_emptied = is_removable && had_fields && !keeps_fields;
         emptied.put(step.into(), if is_emptied { FieldSet::MEMBER } else { below });
         !is_emptied
     };
