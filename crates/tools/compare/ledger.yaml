@@ -267,6 +267,7 @@
 - ground: accepted-earlier
   reason: A custom resource also gets the defaults of the version in which it is read
   matches:
+  - '^custom values \| update .*comparing an own default \| code: 422 != 200 .*is invalid: spec: '
   - '^custom values \| update /(status|metadata).*code: 422 != 200 .*is invalid: spec: [^,]*self == oldSelf'
   - '^custom values \| update .*code: 422 != 200 .*spec: Too many: 4: must have at most 3'
   - '^custom values .*\.spec\.e: absent != "a"$'

@@ -145,13 +145,25 @@ fn values(versions: &[Resource], rng: &mut Rng) -> Vec<Step> {
     }
     requests.push(resource.create(resource.objects[0].clone()));
     for version in versions {
-        requests.extend(updates(version, rng));
+        requests.extend(updates(version, rng).into_iter().map(|update| mark_own_default(update, version)));
         requests.extend([
             version.request("get", NAME),
             Request { accept: Some(TABLE.into()), ..version.request("list", "") }.about("table"),
         ]);
     }
     requests.into_iter().map(Step::from).collect()
+}
+
+/// On Kubernetes, `oldSelf` lacks a default that the storage version lacks. The ledger finds this in the description.
+fn mark_own_default(update: Request, version: &Resource) -> Request {
+    let spec = version.shape.at("properties.spec");
+    let rule = spec["x-kubernetes-validations"][0].text("rule");
+    let compares_all = rule.ends_with("== oldSelf") || rule.ends_with("== self");
+    if compares_all && spec.at("properties.e.default").is_string() {
+        update.about("comparing an own default")
+    } else {
+        update
+    }
 }
 
 fn updates(resource: &Resource, rng: &mut Rng) -> Vec<Request> {

@@ -12,6 +12,8 @@ const LIST_TYPE: &str = "x-kubernetes-list-type";
 const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const RULES: &str = "x-kubernetes-validations";
+/// Kubernetes checks a default as its own `oldSelf`. The ledger knows this rule by its default message.
+const FAILS_WHEN_UNCHANGED: &str = "size(self + oldSelf) < 4";
 
 /// Each format with a valid value, and one that is close to the boundary.
 const FORMATS: [(&str, [&str; 2]); 21] = [
@@ -120,7 +122,7 @@ fn with_rule(mut schema: Value, rng: &mut Rng) -> Value {
         ("array", _) => &[
             "self.all(x, self.exists_one(y, x == y))",
             "oldSelf.all(x, x in self)",
-            "size(self + oldSelf) < 4",
+            FAILS_WHEN_UNCHANGED,
             "self[0] == self[0]",
         ],
         ("object", _) if schema["properties"].is_null() => {
@@ -142,6 +144,10 @@ fn with_rule(mut schema: Value, rng: &mut Rng) -> Value {
     if compares_untyped_values(&rule, &schema) {
         // The ledger knows this rule by its message.
         schema[RULES] = json!([merged(rule, &json!({"message": "compares untyped fields"}))]);
+        return schema;
+    }
+    if rule["rule"] == FAILS_WHEN_UNCHANGED {
+        schema[RULES] = json!([rule]);
         return schema;
     }
     let extras = json!({"message": ["a"], "messageExpression": ["'a' + 'b'"], "reason": ["FieldValueForbidden"]});
