@@ -2,6 +2,10 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: The default class provisions
+  matches:
+  - '^\w+ PersistentVolumeClaim .*body\.spec\.storageClassName: absent != "local"$'
+- ground: deliberate
   reason: Built-in controllers manage no fields
   matches:
   - '^apply PodDisruptionBudget \| patch \| \S+managedFields\.compare-\w/Update/\S+: \{\} != absent$'
@@ -68,6 +72,7 @@
 - ground: deliberate
   reason: A stored object can be updated although it breaks a newer rule
   matches:
+  - '^custom changes \| update /(status|metadata).*code: 422 != 200 .*spec: Too many: 4: must have at most 3'
   - '^custom changes \| update /(status|metadata|\S*unknown=).*code: 422 != 200 .*spec\.none: Required value'
   - '^custom changes .*code: 422 != 200 .*failed rule: false\) \(.*failed rule: false'
 - ground: deliberate
@@ -109,7 +114,7 @@
   - 'CustomResourceDefinitionVersion\.(served|storage)(=null| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:(jobTemplate|template)\.f:metadata: absent != \{\}$'
   - '^apply EndpointSlice .*body\.metadata\.generation: '
-  - 'managedFields\.\S+/Update/\S+\.f:(topologyKeys|labels|annotations|finalizers): \{\} != absent$'
+  - 'managedFields\.\S+/Update/\S+\.f:(topologyKeys|projected\.f:sources|labels|annotations|finalizers): \{\} != absent$'
   - '^apply PersistentVolumeClaim .*(code: 409 != 200 .*1 conflict.*\.spec\.dataSource\)|conflicts\.\.spec\.dataSource: true != absent)'
   - 'Endpoint\.conditions(=\S+| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:spec: absent != \{\}$'
@@ -246,7 +251,7 @@
 - ground: accepted-earlier
   reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
   matches:
-  - 'Endpoint\.deprecatedTopology\b[^|]*\| (body\.metadata\.generation: 1 != 2$|code: 422 != 200 \(the server rejected)'
+  - 'Endpoint\.deprecatedTopology\b[^|]*\| (body\.metadata\.generation: (1 != 2|2 != 1)$|code: 422 != 200 \(the server rejected)'
   - 'body\.spec\.ephemeralContainers\.restartPolicy: absent != ""$'
   - '^\w+ ServiceAccount .*body\.secrets\.(fieldPath|kind|namespace|uid|apiVersion|resourceVersion): absent != '
   - '(RollingUpdateStatefulSetStrategy\.maxUnavailable=\S+|CustomResourceSubresources\.status=\{"unknown":1\}) \| body\.metadata\.generation: 1 != 2$'
@@ -289,6 +294,7 @@
 - ground: accepted-earlier
   reason: A review ignores selectors, and returns its request as it was sent
   matches:
+  - '^fields \w+AccessReview \| create \S*(ObjectMeta\.|\.metadata=).*code: 422 != 201 .*metadata: .*must be empty'
   - '^\w+ \w+AccessReview .*(code: 422 != 201 .*(field|label)Selector|body\.status\.evaluationError)'
   - '^\w+ (SelfSubject(Rules)?Review .*(body\.(metadata|spec)\.|code: 400 != 201 \(no namespace)|TokenReview .*body\.status\.\S* ?\S*: .* != absent$)'
 - ground: accepted-earlier
@@ -336,7 +342,8 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
-  - '^custom verbs \| watch \| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
+  - '^fields Job \| (update|patch) PodSpec\.resources=\{("unknown":1)?\} \| code: 422 != 200 .*spec\.template: .*immutable'
+  - '^custom verbs \| watch[^|]*\| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
   - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
   - 'WebhookConfiguration(\.| \| patch apply /)webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
@@ -445,6 +452,7 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - '^Deployment[^|]*\| POST \| \S+\.Progressing: "True FoundNewReplicaSet" != "True ReplicaSetUpdated"$'
   - '^verbs VolumeAttachment .*columnDefinitions: "Attacher:string:name:0" != '
   - 'code: 400 != (409|422) \(the spec replicas field \S+ cannot be empty'
   - 'deletecollection fieldSelector=status\.successful.*missing warning: child pods'
