@@ -2,6 +2,11 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: Removing `maxSurge` keeps each node's last pod
+  matches:
+  - '^DaemonSet[^|]*\| updateStrategy=(null|\{\}|\{"type":"OnDelete"\}|\S+"50%"\}\}) \| state\.pods: "([^",]+, ){3,}[^"]* deleting[^"]*" != "([^",]+, ){3,}'
+  diverges: true
+- ground: deliberate
   reason: The default class provisions
   matches:
   - '^\w+ PersistentVolumeClaim .*body\.spec\.storageClassName: absent != "local"$'
