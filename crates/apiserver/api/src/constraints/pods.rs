@@ -15,6 +15,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("core.CSIVolumeSource", "nodePublishSecretRef", Is(Subdomain)),
     tolerate("core.PodSpec", "shareProcessNamespace", Needs(has_one_process_namespace, "has no effect with hostPID")),
     reject("core.PodDNSConfig", "searches", Needs(has_domains, "must be DNS subdomains")),
+    tolerate("core.PodDNSConfig", "searches", Needs(has_no_capitals, "must be in lower case")),
     tolerate("core.Container", "volumeDevices", UniqueBy("name")),
     tolerate("autoscaling2.MetricIdentifier", "name", Is(PathSegment)),
     reject("core.PodDNSConfigOption", "name", Required),
@@ -138,6 +139,10 @@ fn has_domains(config: &Value) -> bool {
         name == "." || objects::validate::is_dns_subdomain(&name.trim_end_matches('.').replace('_', "a").to_lowercase())
     };
     items(&config["searches"]).iter().map(text).all(is_domain)
+}
+
+fn has_no_capitals(config: &Value) -> bool {
+    !items(&config["searches"]).iter().any(|name| text(name).contains(char::is_uppercase))
 }
 
 fn is_sysctl(sysctl: &Value) -> bool {
