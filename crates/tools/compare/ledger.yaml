@@ -116,6 +116,7 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - '^fields DaemonSet \| \w+ DaemonSetUpdateStrategy\.rollingUpdate=.*\.max(Surge|Unavailable): 0 != absent$'
   - 'CustomResourceDefinitionVersion\.(served|storage)(=null| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:(jobTemplate|template)\.f:metadata: absent != \{\}$'
   - '^apply EndpointSlice .*body\.metadata\.generation: '
@@ -347,6 +348,7 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '^fields Pod \| create PodSpec\.overhead=\{\} \| code: 403 != 201'
   - '^fields Job \| (update|patch) PodSpec\.resources=\{("unknown":1)?\} \| code: 422 != 200 .*spec\.template: .*immutable'
   - '^custom verbs \| watch[^|]*\| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
   - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
@@ -457,6 +459,7 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - '^fields Pod \| create PodSpec\.overhead=.*code: 422 != 403 .*Pod Overhead set without'
   - '^Deployment[^|]*\| POST \| \S+\.Progressing: "True FoundNewReplicaSet" != "True ReplicaSetUpdated"$'
   - '^verbs VolumeAttachment .*columnDefinitions: "Attacher:string:name:0" != '
   - 'code: 400 != (409|422) \(the spec replicas field \S+ cannot be empty'
