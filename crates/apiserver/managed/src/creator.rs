@@ -9,7 +9,6 @@ use objects::{Value, ValueExt};
 /// Kubernetes compares a new object with an empty one of its Go type, which already has these fields with zero values.
 fn always_present(kind: &str) -> &'static [&'static str] {
     match kind {
-        "CSINode" => &["spec"],
         "ControllerRevision" => &["revision"],
         "Event" => &[
             "source",
@@ -39,7 +38,7 @@ pub(crate) fn of_new(shape: Shape, object: &Value) -> FieldSet {
     }
     let kind = Object::of(object).kind();
     let is_unset = |value: &Value| value.is_null() || objects::fields::is_zero(value);
-    for path in always_present(kind).iter().filter(|path| is_unset(object.at(path))) {
+    for path in always_present(kind).iter().chain(&["spec"]).filter(|path| is_unset(object.at(path))) {
         disown(&mut fields, path);
     }
     if kind == "Pod" {
