@@ -78,7 +78,7 @@
   reason: A stored object can be updated although it breaks a newer rule
   matches:
   - '^custom changes \| update /(status|metadata).*code: 422 != 200 .*spec: Too many: 4: must have at most 3'
-  - '^custom changes \| update /(status|metadata|\S*unknown=).*code: 422 != 200 .*spec\.none: Required value'
+  - '^custom changes \| update /(status|metadata|\S*unknown=|\S+ unchanged).*code: 422 != 200 .*spec\.none: Required value'
   - '^custom changes .*code: 422 != 200 .*failed rule: false\) \(.*failed rule: false'
 - ground: deliberate
   reason: At a first apply, the fields of the spec get the manager `before-first-apply`

@@ -170,10 +170,12 @@ fn updates(resource: &Resource, rng: &mut Rng) -> Vec<Request> {
     let mut edits = Vec::from_iter((0..5).map(|_| schemas::odd_edit(&resource.objects[0], rng)));
     edits.extend(["spec", "status"].map(|part| Edit::Set(format!("/{part}"), resource.objects[1][part].clone())));
     edits.push(Edit::set("/metadata/labels", json!({"a": "b"})));
-    edits
-        .into_iter()
-        .map(|edit| resource.request("update", NAME).about(&describe(&edit)).edits(vec![edit]).dry_run())
-        .collect()
+    let update = |edit: Edit| {
+        let is_unchanged = edit.applied_to(&resource.objects[0]) == resource.objects[0];
+        let request = resource.request("update", NAME).about(&describe(&edit)).edits(vec![edit]).dry_run();
+        if is_unchanged { request.about("unchanged") } else { request }
+    };
+    edits.into_iter().map(update).collect()
 }
 
 /// A second definition in the group, whose names may be taken.
