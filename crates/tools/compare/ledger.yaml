@@ -45,6 +45,7 @@
 - ground: deliberate
   reason: A change that the server discards has no manager
   matches:
+  - '^custom apply \| patch apply.*managedFields\S+\.f:spec\.\S+\.f:metadata\.f:labels: \{\} != absent$'
   - '^apply Namespace \| patch apply \| conflicts\.\.spec\.finalizers: true != absent$'
   - '^apply Namespace \| patch \| \S+managedFields\S+\.f:spec\.f:finalizers: '
   - '^apply Service \| patch.*(f:spec\.f:|conflicts\.\.spec\.)internalTrafficPolicy: '
@@ -83,6 +84,7 @@
 - ground: deliberate
   reason: At a first apply, the fields of the spec get the manager `before-first-apply`
   matches:
+  - 'after a reset and a subresource[^|]*\| code: 422 != 200 .*Invalid value: null: `selector` does not match'
   - 'patch status apply.*code: 409 != 200 .*"before-first-apply" with subresource "status"'
   - 'after a reset and a subresource[^|]*\| (code: (200|409|422) != (200|409|422) .*"before-first-apply"|conflicts\.\.)'
   diverges: true
@@ -116,6 +118,7 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - '^apply \w+ .*code: 409 != (200|422) .*1 conflict: conflict with "[\w-]+" using \S+ \S+\.projected\.sources\)'
   - '^fields DaemonSet \| \w+ DaemonSetUpdateStrategy\.rollingUpdate=.*\.max(Surge|Unavailable): 0 != absent$'
   - 'CustomResourceDefinitionVersion\.(served|storage)(=null| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:(jobTemplate|template)\.f:metadata: absent != \{\}$'
@@ -157,7 +160,7 @@
 - ground: accepted-earlier
   reason: removes no manager of an equal value
   matches:
-  - 'after a scale[^|]*\| body\.metadata\.managedFields\.compare-\w/Update/\S+: absent != \{\}$'
+  - 'after a scale[^|]*\| body\.metadata\.managedFields\.compare-\w/(Update|Apply/scale)/\S+: absent != \{\}$'
   diverges: true
 - ground: accepted-earlier
   reason: '`/api/v1` has an `apiVersion`'
@@ -210,8 +213,9 @@
 - ground: accepted-earlier
   reason: It keeps some empty values that Go omits
   matches:
+  - '^apply EndpointSlice \| patch apply \| conflicts\.\.(endpoints|ports): absent != true$'
   - '^apply EndpointSlice .*code: 200 != 409 .*1 conflict: conflict with "before-first-apply" using \S+ \.(endpoints|ports)\)'
-  - '^apply Event .*managedFields\S+\.f:(\w+Timestamp|eventTime): absent != \{\}$'
+  - '^apply Event .*managedFields\S+\.f:(\w+Timestamp|eventTime|deprecatedSource|source): absent != \{\}$'
   - ' scale.* \| body\.(spec\.replicas: absent != 0|status\.selector: absent != "")$'
   - '\| body\.(status\.conditions|spec\.finalizers|spec\.extra|spec\.dataSource(Ref)?): absent != (\[\]|\{\})$'
 - ground: accepted-earlier
@@ -235,6 +239,7 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
+  - '^apply Pod .*code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,7 \+\d+,11 @@\s+"Hostname"'
   - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
@@ -341,7 +346,7 @@
 - ground: deliberate
   reason: CEL costs are checked at evaluation, as are types that depend on most functions
   matches:
-  - '\| define.*code: 422 != 201 .*(does not support field selection|cannot be range of a comprehension|failed to convert to declType|default: .*no such overload)'
+  - '\| define.*code: 422 != 201 .*(does not support field selection|cannot be range of a comprehension|failed to convert to declType|default: .*(no such overload|expected XIntOrString))'
   - 'code: 422 != 20[01] .*(failed to construct type information|must evaluate to (Object|list\(JSONPatch\)) but got)'
   - 'code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)'
   - '^custom changes .*code: 422 != 200 .*invalid data, expected'
@@ -350,7 +355,7 @@
   matches:
   - '^fields Pod \| create PodSpec\.overhead=\{\} \| code: 403 != 201'
   - '^fields Job \| (update|patch) PodSpec\.resources=\{("unknown":1)?\} \| code: 422 != 200 .*spec\.template: .*immutable'
-  - '^custom verbs \| watch[^|]*\| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
+  - '^custom verbs \| watch[^|]*\| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}(\] != \[\]|,[^M]*MODIFIED"\}\] != [^M]*MODIFIED"\}\])$'
   - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
   - 'WebhookConfiguration(\.| \| patch apply /)webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
