@@ -132,7 +132,7 @@ impl Schema {
             ("string", "duration") => Type::Duration,
             ("string", _) => Type::String,
             ("array", _) => Type::List(inner()),
-            ("object", _) if self.inner.is_some() => Type::Map(inner()),
+            ("object", _) if self.inner.is_some() && self.properties.is_empty() => Type::Map(inner()),
             ("object", _) => Type::Object(self),
             _ => Type::Dyn,
         }
