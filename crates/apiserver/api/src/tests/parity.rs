@@ -383,3 +383,12 @@ fn an_autoscaler_refers_to_objects_by_path_segments() {
     assert!(with_names("../a", "a").unwrap_err().starts_with("spec.scaleTargetRef"));
     assert!(with_names("a", "../a").unwrap_err().starts_with("spec.metrics[0].object.describedObject"));
 }
+
+#[test]
+fn the_scopes_of_a_quota_can_only_be_reordered() {
+    let mut cluster = Cluster::new();
+    cluster.made("resourcequotas", json!({"spec": {"scopes": ["Terminating", "BestEffort"]}}));
+    let change = |scopes: &[&str]| merge("resourcequotas", "", json!({"spec": {"scopes": scopes}}));
+    assert!(cluster.run(&change(&["BestEffort", "Terminating"])).is_ok());
+    assert_eq!(cluster.run(&change(&["BestEffort"])).unwrap_err().code, 422);
+}

@@ -33,11 +33,20 @@ pub const KIND: Kind = Kind {
     columns: &[column("Request", TEXT), column("Limit", TEXT), column("Age", TEXT)],
     row,
     validate,
-    validate_update: |new, old, errors| validate::immutable(new, old, "spec.scopes", errors),
+    validate_update,
     since: 2,
     strategy: crate::strategy::Strategy { returns_deleted: true, ..crate::strategy::Strategy::DEFAULT },
     ..BASE
 };
+
+/// The scopes are immutable, apart from their order.
+fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
+    let [after, before] =
+        [new, old].map(|quota| std::collections::BTreeSet::from_iter(ResourceQuota::of(quota).spec().scopes().iter()));
+    if after != before {
+        validate::immutable(new, old, "spec.scopes", errors);
+    }
+}
 
 /// The amounts in a quota's list. CPU is in thousandths under each of its names.
 pub fn amounts_of<'a>(list: Entries<'a, Amount<'a>>) -> Resources {
