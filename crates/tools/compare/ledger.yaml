@@ -444,6 +444,10 @@
   - '\| discovery \| body\.resources\.componentstatuses\.verbs'
 
 - ground: version
+  reason: a ServiceCIDR's status is written only through `/status`
+  matches:
+  - '^fields ServiceCIDR \| \w+ ServiceCIDR\.status=.* \| body\.status\.'
+- ground: version
   reason: mutating admission policies are served in `v1`
   matches:
   - '\| discovery \| body\.resources\.mutatingadmissionpolic\w+\.\w+: absent != '
