@@ -118,6 +118,7 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - '[tT]emplates?\.metadata\.ownerReferences\.\w+: "" != absent$'
   - '^apply \w+ .*code: 409 != (200|422) .*1 conflict: conflict with "[\w-]+" using \S+ \S+\.projected\.sources\)'
   - '^fields DaemonSet \| \w+ DaemonSetUpdateStrategy\.rollingUpdate=.*\.max(Surge|Unavailable): 0 != absent$'
   - 'CustomResourceDefinitionVersion\.(served|storage)(=null| absent) \| body\.metadata\.generation: 1 != 2$'
@@ -239,6 +240,7 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
+  - '^fields Pod \| (update|patch) \S+="" \| code: 422 != 200 .*Unsupported value: "": .*pod updates may not'
   - '^apply Pod .*code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,7 \+\d+,11 @@\s+"Hostname"'
   - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
@@ -311,6 +313,7 @@
 - ground: accepted-earlier
   reason: A request that Kubernetes fails with 500 can succeed
   matches:
+  - 'runtimeClassName="" \| code: 500 != 201'
   - 'code: 500 != 20[01] \((failed to (prune|convert|create manager|create typed patch)|unable to find api field|.*(allocator not ready|spec replicas field))'
   - '\| define \{"x-kubernetes-int-or-string":true\} \| code: 599 != 201 .*connection closed'
 - ground: accepted-earlier
@@ -325,6 +328,7 @@
 - ground: deliberate
   reason: Values that cannot work are rejected when they are written
   matches:
+  - 'code: 20[01] != 422 \(\) .*template\.metadata\.finalizers\[\d+\]: '
   - '^\w+ LimitRange .*code: 20[01] != 422 .*\.default(Request)?: Forbidden: may be specified only when'
   - '^fields PersistentVolume \| create PersistentVolumeSpec\.\w+=\{.*code: 201 != 422 .*may not specify more than 1 volume type'
   - 'resize .*ephemeral-storage.*code: 200 != 422 .*only cpu and memory resources are mutable'
@@ -353,6 +357,9 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '\.caBundle="" \| body\.metadata\.generation: 2 != 1$'
+  - 'JSONSchemaProps\.\S+=(\[\]|\{\}) \| code: 422 != 20[01] .*anyOf\[0\]\.type: Forbidden'
+  - '^fields StatefulSet \| (update|patch) \S+\.volumeAttributesClassName="" \| code: 422 != 200 .*updates to statefulset spec'
   - '^fields Pod \| create PodSpec\.overhead=\{\} \| code: 403 != 201'
   - '^fields Job \| (update|patch) PodSpec\.resources=\{("unknown":1)?\} \| code: 422 != 200 .*spec\.template: .*immutable'
   - '^custom verbs \| watch[^|]*\| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}(\] != \[\]|,[^M]*MODIFIED"\}\] != [^M]*MODIFIED"\}\])$'
@@ -422,7 +429,7 @@
   - '^apply ResourceClaimTemplate .*managedFields\S+/Update/\S+f:metadata\.\S+: absent != \{\}$'
   - '(AzureDisk|ISCSI|RBD|ScaleIO)(Persistent)?VolumeSource\..*code: 200 != 422 .*(may not change fields|immutable)'
   - '^apply PriorityLevelConfiguration .*conflicts\.\.spec\.'
-  - 'code: 422 != 20[01] .*HugePages require'
+  - 'code: 422 != 20[01] .*(HugePages require|integer multiple of hugepages-)'
   - '^verbs ResourceSlice .*code: 200 != 400 .*field label not supported'
   - 'code: 422 != 20[01] .*(inlineVolumeSpec|defaultBackend\.resource)'
   - |
