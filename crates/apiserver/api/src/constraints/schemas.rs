@@ -92,12 +92,16 @@ fn only_validates(node: &Value) -> bool {
         one["type"] == ty && keywords(one).all(|keyword| ["type", "example", "externalDocs"].contains(&keyword))
     };
     let is_int_or_string = matches!(items(&node["anyOf"]), [a, b] if is_only(a, "integer") && is_only(b, "string"));
+    !alternatives(node).any(|one| has_structure(one, is_int_or_string))
+}
+
+/// Nested alternatives are checked at their own node.
+fn has_structure(node: &Value, allows_type: bool) -> bool {
     let shapes = |keyword: &str| {
-        ["description", "title"].contains(&keyword)
-            || keyword.starts_with("x-")
-            || (keyword == "type" && !is_int_or_string)
+        ["description", "title"].contains(&keyword) || keyword.starts_with("x-") || (keyword == "type" && !allows_type)
     };
-    !alternatives(node).flat_map(keywords).any(shapes)
+    let mut below = entries(&node["properties"]).map(|(_, property)| property).chain(node.get("items"));
+    keywords(node).any(shapes) || below.any(|inner| has_structure(inner, false))
 }
 
 fn has_plain_metadata(validation: &Value) -> bool {
