@@ -145,6 +145,10 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: '`items` keeps unknown keywords'
+  matches:
+  - 'JSONSchemaProps\.items=\{"unknown":1\} \| body\S+\.items\.unknown: absent != 1$'
+- ground: accepted-earlier
   reason: A custom resource also gets the defaults of the version in which it is read
   matches:
   - '^custom changes \| get \| body\.spec\.f: absent != "a"$'
@@ -357,6 +361,7 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '^fields NetworkPolicy \| (update|patch) \S+=\[\] \| body\.metadata\.generation: 2 != 1$'
   - '\.caBundle="" \| body\.metadata\.generation: 2 != 1$'
   - 'JSONSchemaProps\.\S+=(\[\]|\{\}) \| code: 422 != 20[01] .*anyOf\[0\]\.type: Forbidden'
   - '^fields StatefulSet \| (update|patch) \S+\.volumeAttributesClassName="" \| code: 422 != 200 .*updates to statefulset spec'
