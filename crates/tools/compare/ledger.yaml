@@ -245,7 +245,7 @@
   reason: An empty value selects the default of an enumeration
   matches:
   - '^fields Pod \| (update|patch) \S+="" \| code: 422 != 200 .*Unsupported value: "": .*pod updates may not'
-  - '^apply Pod .*code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,7 \+\d+,11 @@\s+"Hostname"'
+  - '^apply Pod \| [^|]*with empty settings[^|]*\| code: 422 != 200 \(Pod \S+ is invalid: spec: Forbidden: pod updates'
   - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'

@@ -30,12 +30,20 @@ impl Earlier {
         if self.is_reset && (is_scale || is_status) {
             self.marks.insert("after a reset and a subresource");
         }
+        let request = if has_empty_settings(&request.body) { request.about("with empty settings") } else { request };
         let request = self.marks.iter().fold(request, |request, mark| request.about(mark));
         if is_scale {
             self.marks.insert("after a scale");
         }
         request
     }
+}
+
+/// Whether a pod has `{}` for a group of settings. In a volume, it selects the type instead.
+fn has_empty_settings(object: &Value) -> bool {
+    let spec = &object["spec"];
+    let is_empty = |at: &String| !at.starts_with("/volumes") && spec.pointer(at) == Some(&json!({}));
+    object["kind"] == "Pod" && pointers(spec).iter().any(is_empty)
 }
 
 pub(super) fn case(resources: &[Resource], types: &Types, rng: &mut Rng) -> (String, Vec<Step>) {
