@@ -264,7 +264,12 @@ impl Daemon {
             false => (nft::script(&diff.rules), diff.udp),
         };
         if !script.is_empty() {
-            command::run("nft", &["-f", "-"], &(script + &self.stamps.next(is_whole))).await?;
+            let applied = command::run("nft", &["-f", "-"], &(script + &self.stamps.next(is_whole))).await;
+            if applied.is_err() && !is_whole {
+                // The rules are now stale, so `inspect` will not report the cause.
+                tracing::warn!("another program may have flushed or replaced the nftables rules; restoring them");
+            }
+            applied?;
         }
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
