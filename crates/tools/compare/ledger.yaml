@@ -178,7 +178,7 @@
 - ground: accepted-earlier
   reason: A pod's update can leave out what admission added
   matches:
-  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,\d{2,} \+\d+,[67] @@'
+  - '^apply Pod \| patch( with empty settings)? \| code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,\d{2,} \+\d+,[67] @@'
   - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
   reason: A malformed image name without a tag gets the pull policy `Always`
@@ -430,6 +430,7 @@
 - ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - 'code: 409 != (200|422) \(Apply failed with 1 conflict: [^)]*\.(azureDisk|iscsi|rbd|scaleIO)\.\w+\)'
   - '\| conflicts\.\S+\.(azureDisk|iscsi|rbd|scaleIO)\.\w+: true != absent$'
   - '^apply ResourceClaimTemplate .*managedFields\S+/Update/\S+f:metadata\.\S+: absent != \{\}$'
   - '(AzureDisk|ISCSI|RBD|ScaleIO)(Persistent)?VolumeSource\..*code: 200 != 422 .*(may not change fields|immutable)'
