@@ -289,6 +289,24 @@ fn recreate_does_not_wait_for_a_terminating_pod_that_is_relabeled() {
 }
 
 #[test]
+fn recreate_reports_progress_and_its_deadline_before_the_new_set_exists() {
+    let spec = json!({"progressDeadlineSeconds": 10, "strategy": {"type": "Recreate", "rollingUpdate": null}});
+    let mut cluster = deployed(1, spec);
+    let message = |cluster: &Cluster| cluster.get(&web()).unwrap().items("status.conditions")[1]["message"].clone();
+    cluster.node("n1");
+    set_image(&mut cluster, "i:2");
+    cluster.settle();
+    let stuck = cluster.keys(registry::POD).remove(0);
+    cluster.change(&stuck, |pod| pod.set("spec.nodeName", "n1"));
+    cluster.later(11_000);
+    set_image(&mut cluster, "i:3");
+    cluster.settle();
+    assert_eq!(message(&cluster), r#"Deployment "web" is progressing."#);
+    cluster.later(11_000);
+    assert_eq!(message(&cluster), r#"Deployment "web" has timed out progressing."#);
+}
+
+#[test]
 fn recreate_waits_for_the_old_pods() {
     let mut cluster = deployed(2, json!({"strategy": {"type": "Recreate", "rollingUpdate": null}}));
     cluster.node("n1");

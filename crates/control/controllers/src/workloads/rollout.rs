@@ -255,24 +255,25 @@ fn progressing(
         let message = format!("Created new replica set {name:?}");
         return Some(fresh(ty, ("True", "NewReplicaSetCreated", &message), was, now));
     }
-    let Some(newest) = rollout.newest else { return was.cloned() };
-    let name = rollout.sets[newest].record.key.name.as_str();
+    let name = rollout.newest.map(|newest| rollout.sets[newest].record.key.name.as_str());
+    let subject = match name {
+        Some(name) => format!("ReplicaSet {name:?}"),
+        // The deadline also applies while the old pods terminate.
+        None if rollout.recreates => format!("Deployment {:?}", rollout.record.key.name),
+        None => return was.cloned(),
+    };
     if rollout.guidance.is_waiting {
         return Some(said(
             ty,
-            ("True", "StepReached", &format!("ReplicaSet {name:?} waits at a step of the rollout.")),
+            ("True", "StepReached", &format!("{subject} waits at a step of the rollout.")),
             was,
             now,
         ));
     }
     // The deadline starts again after a pause, and for the ReplicaSet that a rollback returns to.
-    if reason == "StepReached" || (reason == "ProgressDeadlineExceeded" && !rollout.has_revision(newest)) {
-        return Some(fresh(
-            ty,
-            ("True", "ReplicaSetUpdated", &format!("ReplicaSet {name:?} is progressing.")),
-            was,
-            now,
-        ));
+    let rolls_back = rollout.newest.is_some_and(|newest| !rollout.has_revision(newest));
+    if reason == "StepReached" || (reason == "ProgressDeadlineExceeded" && rolls_back) {
+        return Some(fresh(ty, ("True", "ReplicaSetUpdated", &format!("{subject} is progressing.")), was, now));
     }
     let number = |object: &Value, field: &str| object.at("status").at(field).as_i64().unwrap_or(0);
     let n_old = |object: &Value| number(object, "replicas") - number(object, "updatedReplicas");
@@ -280,7 +281,7 @@ fn progressing(
         return was.cloned();
     }
     if rollout.is_complete() {
-        let message = format!("ReplicaSet {name:?} has successfully progressed.");
+        let message = format!("{subject} has successfully progressed.");
         return Some(fresh(ty, ("True", "NewReplicaSetAvailable", &message), was, now));
     }
     let old = &rollout.value;
@@ -288,11 +289,11 @@ fn progressing(
     let grows = ["updatedReplicas", "readyReplicas", "availableReplicas"].iter().any(|field| grew(field));
     if grows || n_old(next) < n_old(old) {
         plan.wake_after(deadline_s * 1000 + 1000);
-        let message = format!("ReplicaSet {name:?} is progressing.");
+        let message = format!("{subject} is progressing.");
         return Some(fresh(ty, ("True", "ReplicaSetUpdated", &message), was, now));
     }
     let Some(was) = was else {
-        let message = format!("Found new replica set {name:?}");
+        let message = format!("Found new replica set {:?}", name?);
         plan.wake_after(deadline_s * 1000 + 1000);
         return Some(fresh(ty, ("True", "FoundNewReplicaSet", &message), None, now));
     };
@@ -308,7 +309,7 @@ fn progressing(
     }
     let left_ms = deadline_s * 1000 - now.since_ms(last);
     if left_ms < 0 {
-        let message = format!("ReplicaSet {name:?} has timed out progressing.");
+        let message = format!("{subject} has timed out progressing.");
         return Some(fresh(ty, ("False", "ProgressDeadlineExceeded", &message), Some(was), now));
     }
     plan.wake_after(left_ms + 1000);
