@@ -192,6 +192,11 @@ fn live() -> Vec<Accident> {
         ),
         accident("table flushed", (None, restored), ["", "at $NAME nft flush table ip balsa", ""]),
         accident("rules replaced", (Recovers, restored), ["", save, ""]),
+        accident(
+            "rules replaced before an update",
+            (None, restored),
+            ["", &format!("{save}; kubectl delete service later-$NAME"), ""],
+        ),
     ];
     all.map(|accident| Accident { is_live: true, ..accident }).into()
 }
