@@ -9,7 +9,7 @@ const GENERATED: &str = "binary_id(protos::it) | (package(balsa) & test(/^refere
 const ACCESS_MATRIX: &str = "test(=access::every_route_and_rpc_answers_each_certificate_as_written)";
 const LINKS_AND_LAYERS: &str = "binary_id(tests::it) & test(/^(house|links)::/)";
 
-/// The tests that start daemons. They share the machine's cores, so they run one at a time.
+/// The tests that start daemons. They share the machine's cores, so the gate runs them one at a time.
 const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
     | (package(runtime) & test(/_keeps_the_contract$/)) \
     | (package(xtask) & test(/^(demo|guide)::/))";
@@ -111,7 +111,7 @@ pub(crate) fn long() -> Stage {
 
 /// Both tiers, for a filter or a soak.
 pub(crate) fn any() -> Stage {
-    Stage { name: "tests", takes: "one at a time", profile: "long", filterset: None }
+    Stage { name: "tests", takes: "at most two at a time", profile: "long", filterset: None }
 }
 
 fn all_checks() -> String {
