@@ -647,21 +647,21 @@ fn a_group_is_upgraded_one_master_at_a_time() {
     let order: Vec<&str> = followers.chain([leader.as_str()]).collect();
     under_load(&group, "upgrade", |written| {
         for name in &order {
-            assert_eq!(level(), 5, "before {name}");
+            assert_eq!(level(), 6, "before {name}");
             longest(&group, written, &format!("{name} is replaced by a newer version"), || {
                 group.stop(name);
-                group.start_version(name, "6");
+                group.start_version(name, "7");
                 group.wait("it to be level", || lag(&group, name).is_some_and(|lag| lag < 100));
             });
         }
-        group.wait("the new level to be in force", || level() == 6);
+        group.wait("the new level to be in force", || level() == 7);
     });
     // There is no way back but a backup, and it says so.
     group.stop(order[0]);
     group.start(order[0]);
     let told = group.ended(order[0]);
-    assert!(told.contains("the state requires feature level 6, but this build supports only level 5"), "{told}");
-    group.start_version(order[0], "6");
+    assert!(told.contains("the state requires feature level 7, but this build supports only level 6"), "{told}");
+    group.start_version(order[0], "7");
     group.wait("it to be level", || lag(&group, order[0]) == Some(0));
 }
 

@@ -56,7 +56,7 @@ fn upgrade(cluster: &Cluster) {
         cluster.dev(&["kill", member]);
         cluster.dev(&["up"]);
     }
-    cluster.wait("feature level 5", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 5);
+    cluster.wait("feature level 6", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 6);
     assert_ne!(files_with_secret(&cluster.dir.join("nodes")), "");
     for member in MEMBERS {
         let config = cluster.dir.join(format!("nodes/{member}/config.yaml"));

@@ -83,6 +83,14 @@ fn a_level_4_cluster_is_upgraded_in_one_command() {
 }
 
 #[test]
+fn a_level_5_cluster_is_upgraded_in_one_command() {
+    let Some(old) = older_binary("a_level_5_cluster_is_upgraded_in_one_command", 5) else { return };
+    let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
+    upgrade::replaces_every_member_under_load(&cluster, &old, 5);
+    crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
+}
+
+#[test]
 fn a_level_2_worker_is_rolled_back() {
     let Some(old) = older_binary("a_level_2_worker_is_rolled_back", 2) else { return };
     let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);

@@ -162,7 +162,7 @@ pub(super) fn replaces_every_member_under_load(cluster: &Cluster, old: &Path, le
                 assert!(error.contains("provisioner") && error.contains("feature level 4"), "{error}");
             }
             cluster.ok(&["upgrade", "finish"]);
-            assert_eq!(cluster.json(&["status"])["featureLevel"], 5);
+            assert_eq!(cluster.json(&["status"])["featureLevel"], 6);
             create_a_level_4_class(cluster).unwrap();
         });
         let upgraded = upgraded.join();

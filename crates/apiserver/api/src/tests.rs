@@ -339,7 +339,7 @@ fn a_kind_that_older_masters_do_not_know_waits_for_their_upgrade() {
     request.served.kind = Box::leak(Box::new(newer));
     let refused = Cluster::new().run(&request).unwrap_err();
     assert_eq!(refused.code, 503);
-    assert!(refused.message.contains("feature level 6, but the cluster is at level 5"), "{}", refused.message);
+    assert!(refused.message.contains("feature level 7, but the cluster is at level 6"), "{}", refused.message);
 }
 
 #[test]

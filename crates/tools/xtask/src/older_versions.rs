@@ -1,20 +1,33 @@
 //! Builds the released versions that the upgrade tests start from, and keeps them in the cache.
 
 use crate::{cargo, root, setup, step, target_dir};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The variables that name the builds from which the long tier upgrades a cluster, except those that are already set.
+/// Each released feature level, and its commit.
+const RELEASES: [(u32, &str); 5] = [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f"), (4, "23cc3a5"), (5, "d71ca61")];
+
+/// The variables that name the builds from which the long tier upgrades a cluster.
 pub(crate) fn binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
-    let mut variables = Vec::new();
-    for (level, commit) in [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f"), (4, "23cc3a5")] {
-        let name = format!("BALSA_LEVEL_{level}_BINARY");
-        if std::env::var_os(&name).is_none() {
-            variables.push((name, build(setup, level, commit)?));
-        }
+    RELEASES.into_iter().map(|(level, _)| Ok((variable(level), binary(setup, level)?))).collect()
+}
+
+/// The build of one level: the one that its variable names, or else the one in the cache.
+pub(crate) fn binary(setup: &setup::Setup, level: u32) -> Result<PathBuf> {
+    match std::env::var_os(variable(level)) {
+        Some(path) => Ok(path.into()),
+        None => build(setup, level, commit(level)?),
     }
-    Ok(variables)
+}
+
+pub(crate) fn commit(level: u32) -> Result<&'static str> {
+    let release = RELEASES.into_iter().find(|(released, _)| *released == level);
+    release.map(|(_, commit)| commit).with_context(|| format!("feature level {level} is not released"))
+}
+
+fn variable(level: u32) -> String {
+    format!("BALSA_LEVEL_{level}_BINARY")
 }
 
 /// Builds in this version's target directory, to reuse its dependencies. That removes this version's binary.

@@ -14,7 +14,7 @@ pub(super) fn an_old_worker_blocks_the_switch(lab: &Lab) {
     for member in ["master-1", "worker-1", "worker-2"] {
         upgrade(member);
     }
-    lab.cluster.wait("feature level 5", PATIENCE, || lab.cluster.json(&["status"])["featureLevel"] == 5);
+    lab.cluster.wait("feature level 6", PATIENCE, || lab.cluster.json(&["status"])["featureLevel"] == 6);
     let error = String::from_utf8(lab.cluster.run(&["network", "encryption", "on"]).stderr).unwrap();
     assert!(error.contains("too old to encrypt: worker-3;"), "{error}");
     upgrade("worker-3");
