@@ -1,4 +1,4 @@
-//! Replays the recorded sample in the gate, and compares fresh seeds with Kubernetes in the long tier.
+//! Replays the recorded sample in the gate, and compares fresh seeds with Kubernetes in a soak.
 
 use std::process::{Child, Command};
 
@@ -32,12 +32,11 @@ fn the_recorded_sample_agrees() {
 #[test]
 fn fresh_seeds_agree() {
     let (Ok(kubernetes), Ok(etcd)) = (std::env::var("BALSA_KUBERNETES"), std::env::var("BALSA_ETCD")) else {
-        return testkit::skip("fresh_seeds_agree", "run `cargo xtask test --long`, which installs Kubernetes");
+        return testkit::skip("fresh_seeds_agree", "run `cargo xtask soak`, which installs Kubernetes");
     };
     let run = |part: &str| {
         // The last cases of the slower parts end about a minute later.
-        let seconds = testkit::repetitions(if part == "api" { "90" } else { "45" }, "420");
-        let flags = ["--kubernetes", &kubernetes, "--etcd", &etcd, "--seconds", seconds, "--shrink-seconds", "60"];
+        let flags = ["--kubernetes", &kubernetes, "--etcd", &etcd, "--seconds", "420", "--shrink-seconds", "60"];
         start(part, &flags).wait().unwrap().success()
     };
     let passed = Vec::from_iter(parts("fresh_seeds_agree").iter().map(|part| run(part)));

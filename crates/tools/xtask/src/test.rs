@@ -159,8 +159,10 @@ impl Runner {
             for (name, path) in older_versions::binaries(&self.setup)? {
                 self.set(&name, path);
             }
-            self.set("BALSA_KUBERNETES", crate::compare::kubernetes()?);
-            self.set("BALSA_ETCD", crate::etcd::for_kubernetes()?);
+            if tier == Tier::Soak {
+                self.set("BALSA_KUBERNETES", crate::compare::kubernetes()?);
+                self.set("BALSA_ETCD", crate::etcd::for_kubernetes()?);
+            }
             build_binaries(&self.setup, &RELEASE_PROGRAMS)?;
             programs = target_dir().join("release");
         }

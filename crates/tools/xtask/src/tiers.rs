@@ -1,4 +1,4 @@
-//! Assigns every test to one stage of the gate, or to the long tier.
+//! Assigns every test to one stage of the gate, to the long tier, or to the soak.
 //!
 //! The sets are nextest filtersets. The last stage of the gate takes whatever no other set names, so no test is left out.
 //! Time limits and retries are in `.config/nextest.toml`.
@@ -14,9 +14,11 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
     | (package(runtime) & test(/_keeps_the_contract$/)) \
     | (package(xtask) & test(/^(demo|guide)::/))";
 
+/// Only `cargo xtask soak` runs these. They draw new seeds, so they can fail on unchanged code.
+const SOAK: &str = "binary_id(compare::it) & test(=fresh_seeds_agree)";
+
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
-    ("compare", "fresh_seeds"),
     ("image-registry", "tests::generated::fresh_"),
     ("import", "compose::tests::generated::more_"),
     ("mesh", "paths::tests::fresh_"),
@@ -101,7 +103,7 @@ pub(crate) fn logic() -> Stage {
 }
 
 pub(crate) fn clusters() -> Stage {
-    let filterset = Some(format!("({DAEMONS}) - ({} | {})", all_checks(), all_long()));
+    let filterset = Some(format!("({DAEMONS}) - ({} | {} | ({SOAK}))", all_checks(), all_long()));
     Stage { name: "cluster tests", takes: "about 10 min", profile: "default", filterset }
 }
 
@@ -109,7 +111,7 @@ pub(crate) fn long() -> Stage {
     Stage { name: "the long tier", takes: "about 45 min", profile: "long", filterset: Some(all_long()) }
 }
 
-/// Both tiers, for a filter or a soak.
+/// Every test, for a filter or a soak.
 pub(crate) fn any() -> Stage {
     Stage { name: "tests", takes: "at most two at a time", profile: "long", filterset: None }
 }
