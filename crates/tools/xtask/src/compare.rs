@@ -1,7 +1,7 @@
 //! `cargo xtask compare`: runs `balsa-compare` on the test build, with conda-forge's Kubernetes.
 
 use crate::setup::{self, Purpose};
-use crate::{build_cache, cargo, etcd, step, target_dir};
+use crate::{build_test_binaries, etcd, target_dir};
 use anyhow::{Context, Result};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -15,9 +15,8 @@ pub(crate) fn kubernetes() -> Result<PathBuf> {
 
 pub(crate) fn run(flags: &[&str]) -> Result<()> {
     let programs = target_dir().join("debug");
-    let mut build = cargo(&setup::prepare(if flags.contains(&"pods") { Purpose::Run } else { Purpose::Build })?);
-    build.args(["build", "--workspace", "--locked", "--bin", "balsa", "--bin", "balsa-compare"]);
-    build_cache::guarded(&programs, || step("the test build", "20 min the first time on 2 cores", &mut build))?;
+    let setup = setup::prepare_local(if flags.contains(&"pods") { Purpose::Run } else { Purpose::Build })?;
+    build_test_binaries(&setup, &["balsa", "balsa-compare"])?;
 
     let mut command = Command::new(programs.join("balsa-compare"));
     command

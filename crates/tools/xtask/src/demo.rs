@@ -2,10 +2,11 @@
 
 use crate::dev::{Dev, http, wait};
 use crate::setup::{self, Purpose};
-use crate::{binary, build_binaries, root};
+use crate::{binary, build_binaries, build_test_binaries, root, target_dir};
 use anyhow::{Result, bail};
 use serde_json::Value;
 use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -28,9 +29,18 @@ fn say(text: &str) {
     println!("\n== {text}");
 }
 
-pub(crate) fn run() -> Result<()> {
-    build_binaries(&setup::prepare(Purpose::Run)?, &["balsa"])?;
-    let dev = Dev { dir: DIR.into() };
+fn build(is_release: bool) -> Result<PathBuf> {
+    let setup = setup::prepare_local(Purpose::Run)?;
+    if is_release {
+        build_binaries(&setup, &["balsa"])?;
+        return Ok(binary());
+    }
+    build_test_binaries(&setup, &["balsa"])?;
+    Ok(target_dir().join("debug/balsa"))
+}
+
+pub(crate) fn run(is_release: bool) -> Result<()> {
+    let dev = Dev { dir: DIR.into(), binary: build(is_release)? };
     say("Starting three masters and three workers");
     if !dev.command(&["dev", "up"]).status()?.success() {
         bail!("balsa dev up failed; `balsa dev down` removes what is left");
@@ -44,8 +54,8 @@ pub(crate) fn run() -> Result<()> {
     say("The cluster is left running");
     println!("  export KUBECONFIG={}", root().join(DIR).join("kubeconfig").display());
     println!("  kubectl get pods,services,ingresses     (kubectl 1.30 or newer)");
-    println!("  {} dev status", binary().display());
-    println!("  {} dev down     (removes everything)", binary().display());
+    println!("  {} dev status", dev.binary.display());
+    println!("  {} dev down     (removes everything)", dev.binary.display());
     if n_failed > 0 {
         bail!("{n_failed} requests failed; the members' logs are in {DIR}/nodes/*/log");
     }

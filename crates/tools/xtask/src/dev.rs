@@ -12,6 +12,7 @@ const WAIT_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Dev {
     pub(crate) dir: PathBuf,
+    pub(crate) binary: PathBuf,
 }
 
 /// Runs a command that must succeed, and returns its standard output.
@@ -66,7 +67,7 @@ impl Dev {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let (own, passed) =
             arguments.split_at(arguments.iter().position(|word| *word == "--").unwrap_or(arguments.len()));
-        let mut command = Command::new(binary());
+        let mut command = Command::new(&self.binary);
         command.args(own).arg("--dir").arg(&self.dir).args(passed).current_dir(root());
         command
     }
@@ -117,7 +118,7 @@ impl Dev {
     /// The same with flags for `dev up`.
     pub(crate) fn temporary_with<T>(name: &str, flags: &[&str], work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
         let parent = crate::setup::new_temp_dir(name)?;
-        let (dev, resolv_conf) = (Dev { dir: parent.join("cluster") }, parent.join("resolv.conf"));
+        let (dev, resolv_conf) = (Dev { dir: parent.join("cluster"), binary: binary() }, parent.join("resolv.conf"));
         eprintln!("if this is interrupted: {} dev down --dir {}", binary().display(), dev.dir.display());
         std::fs::write(&resolv_conf, "")?;
         let result = dev

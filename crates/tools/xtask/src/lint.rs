@@ -11,7 +11,7 @@ use std::time::Instant;
 const OLDER_FILES: &str = ".ci/older-files";
 
 pub(crate) fn run() -> Result<()> {
-    let setup = setup::prepare(Purpose::Build)?;
+    let setup = setup::prepare_local(Purpose::Build)?;
     let listed = std::fs::read_to_string(root().join(OLDER_FILES)).with_context(|| format!("reading {OLDER_FILES}"))?;
     let older: BTreeSet<&str> = listed.lines().collect();
     if let Some(missing) = older.iter().find(|path| !root().join(path).exists()) {

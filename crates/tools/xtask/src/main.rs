@@ -23,6 +23,7 @@ mod lint;
 mod network;
 mod older_versions;
 mod package;
+mod rocksdb;
 mod scratch;
 mod setup;
 mod storage;
@@ -37,6 +38,12 @@ use std::process::Command;
 use std::time::Instant;
 
 const HELP: &str = "\
+cargo xtask demo [--release]
+                            installs what is missing, builds, starts three
+                            masters and three workers, runs nginx and Redis,
+                            rolls nginx and kills the leader under load, and
+                            leaves the cluster running; uses the test build,
+                            unless --release is passed
 cargo xtask test [--quick] [--no-skips]
                             the gate: formatting, clippy, generated files, logic
                             tests and the main cluster tests, which --quick
@@ -55,7 +62,8 @@ cargo xtask compare api|controllers|pods [--seed N] [--seconds N] ...
                             prints each difference as a case (10 min; `pods`
                             as root); `compare --help` lists its flags
 cargo xtask soak [-- FILTER]
-                            both tiers with all their repetitions, and `vm`
+                            both tiers with all their repetitions, fresh seeds
+                            against Kubernetes, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
                             machine: cgroup v2, crun, NFS, quotas, a reboot (as root)
 cargo xtask lint            clippy; fails on a warning in any file that
@@ -63,10 +71,6 @@ cargo xtask lint            clippy; fails on a warning in any file that
 cargo xtask api-fields CHECKOUTS
                             regenerates the table of protobuf numbers and merge
                             keys from checkouts of these Kubernetes repositories
-cargo xtask demo            installs what is missing, builds, starts three
-                            masters and three workers, runs nginx and Redis,
-                            rolls nginx and kills the leader under load, and
-                            leaves the cluster running
 cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
                             a short `bench store`, beside etcd where there is
                             one, and `bench idle`: fails when a figure is worse
@@ -121,8 +125,10 @@ cargo xtask package [--arch arm64]
                             a cross-build must serve a write under qemu-user
 cargo xtask build           the release binary, with RocksDB from the cache
 
-If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
-instead: the shared one, or the static one if ROCKSDB_STATIC is set.";
+The demo and the tests link conda-forge's RocksDB if micromamba is installed.
+Otherwise, and for packages and benchmarks, RocksDB is compiled once. If
+ROCKSDB_LIB_DIR is set, the library in that directory is linked instead: the
+shared one, or the static one if ROCKSDB_STATIC is set.";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -132,12 +138,13 @@ fn main() -> Result<()> {
         ["soak", flags @ ..] => test::run(flags, true),
         ["generate"] => test::generate(),
         ["vm", names @ ..] => {
-            build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
+            build_binaries(&setup::prepare_local(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
         }
         ["compare", flags @ ..] => compare::run(flags),
         ["lint"] => lint::run(),
         ["api-fields", checkouts] => fields::run(checkouts),
-        ["demo"] => demo::run(),
+        ["demo"] => demo::run(false),
+        ["demo", "--release"] => demo::run(true),
         ["bench", "--check", flags @ ..] => check::bench(flags),
         ["bench", "idle"] => idle::bench(),
         ["bench", "network", flags @ ..] => network::bench(flags),
@@ -172,7 +179,7 @@ pub(crate) fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Packages, benchmarks and the demo use only the release build.
+/// The binary that benchmarks and the virtual machine run.
 #[cfg(not(test))]
 pub(crate) fn binary() -> PathBuf {
     std::env::var_os("BALSA_BINARY").map_or_else(|| target_dir().join("release/balsa"), PathBuf::from)
@@ -211,4 +218,14 @@ pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()>
     command.args(names.iter().flat_map(|name| ["--bin", name]));
     let takes = "about 30 min the first time on 2 cores, seconds after";
     build_cache::guarded(&target_dir().join("release"), || step("the release build", takes, &mut command))
+}
+
+/// Builds only these binaries of the test build, and their dependencies exactly as the tests need them.
+pub(crate) fn build_test_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()> {
+    let mut command = cargo(setup);
+    // Cargo enables the features that development dependencies ask for only if a test or an example is selected.
+    command.args(["build", "--workspace", "--locked", "--examples"]);
+    command.args(names.iter().flat_map(|name| ["--bin", name]));
+    let takes = "about 15 min the first time on 2 cores, seconds after";
+    build_cache::guarded(&target_dir().join("debug"), || step("the test build", takes, &mut command))
 }

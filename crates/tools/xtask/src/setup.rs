@@ -1,7 +1,6 @@
-//! What is needed besides the Rust toolchain: packages of the distribution, and RocksDB itself, built
-//! once into a cache outside the target folder so that every clone and profile links it in seconds.
+//! Installs what is needed besides the Rust toolchain: packages of the distribution, and programs from conda-forge.
 
-use crate::{root, step};
+use crate::{rocksdb, step};
 use anyhow::{Context, Result, bail};
 use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
@@ -22,32 +21,26 @@ pub(crate) enum Purpose {
 }
 
 pub(crate) struct Setup {
-    /// The directory that contains `librocksdb.a`; `None` if the environment sets `ROCKSDB_LIB_DIR`.
-    pub(crate) rocksdb: Option<PathBuf>,
+    pub(crate) rocksdb: rocksdb::Library,
 }
 
 impl Setup {
     /// Passes the location of the prebuilt RocksDB to a command that runs Cargo.
     pub(crate) fn link_rocksdb(&self, command: &mut Command) {
-        if let Some(rocksdb) = &self.rocksdb {
-            command.env("ROCKSDB_LIB_DIR", rocksdb).env("ROCKSDB_STATIC", "1");
-        }
+        self.rocksdb.link(command);
     }
 }
 
+/// Prepares the build of a package or a benchmark, which links the RocksDB that users get.
 pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     packages(purpose)?;
-    let Some(directory) = std::env::var_os("ROCKSDB_LIB_DIR").map(PathBuf::from) else {
-        return Ok(Setup { rocksdb: Some(rocksdb()?) });
-    };
-    let library = if std::env::var_os("ROCKSDB_STATIC").is_some() { "librocksdb.a" } else { "librocksdb.so" };
-    if !directory.is_absolute() || !directory.join(library).exists() {
-        bail!(
-            "ROCKSDB_LIB_DIR={} is not the absolute path of a directory that contains {library}; unset it to compile RocksDB",
-            directory.display()
-        );
-    }
-    Ok(Setup { rocksdb: None })
+    Ok(Setup { rocksdb: rocksdb::for_distribution()? })
+}
+
+/// Prepares a build that runs only on this host, such as that of the demo or the tests.
+pub(crate) fn prepare_local(purpose: Purpose) -> Result<Setup> {
+    packages(purpose)?;
+    Ok(Setup { rocksdb: rocksdb::for_this_host()? })
 }
 
 /// Installs the packages of a cross build or a benchmark, each given with a program that it contains.
@@ -78,7 +71,7 @@ fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout.starts_with(b"0"))
 }
 
-fn exists(name: &str) -> bool {
+pub(crate) fn exists(name: &str) -> bool {
     Command::new("sh").args(["-c", &format!("command -v {name}")]).output().is_ok_and(|output| output.status.success())
 }
 
@@ -280,59 +273,8 @@ fn installing(packages: &[&str]) -> Command {
     install
 }
 
-/// The version of a package in the lock file.
-fn locked(name: &str) -> Result<String> {
-    let lock = std::fs::read_to_string(root().join("Cargo.lock")).context("reading Cargo.lock")?;
-    let mut lines = lock.lines();
-    lines.find(|line| *line == format!("name = \"{name}\"")).with_context(|| format!("{name} is not in Cargo.lock"))?;
-    let version = lines.next().and_then(|line| line.strip_prefix("version = \"")?.strip_suffix('"'));
-    Ok(version.with_context(|| format!("{name} has no version in Cargo.lock"))?.to_string())
-}
-
 pub(crate) fn cache() -> Result<PathBuf> {
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
     let base = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
     Ok(base.context("neither XDG_CACHE_HOME nor HOME is set")?.join("balsa"))
-}
-
-/// With what RocksDB has the processor compute its checksums, which by table are some 8 % of all processor time of
-/// batches of 2 KiB writes: on arm64 it finds out when it runs, on x86-64 when it is compiled. It is of x86-64-v2, and
-/// `raft-disk` refuses a processor that lacks it. (PCLMULQDQ, for three streams at once, is of no level.)
-const PROCESSOR: &str = if cfg!(target_arch = "x86_64") { "-C target-feature=+sse4.2" } else { "" };
-
-fn rocksdb() -> Result<PathBuf> {
-    let (bindings, sys) = (locked("rocksdb")?, locked("librocksdb-sys")?);
-    let folder = cache()?.join(format!("librocksdb-{sys}-crc"));
-    if folder.join("librocksdb.a").exists() {
-        return Ok(folder);
-    }
-    // A package of its own, so that nothing else is built along, in a folder of its own, so that an
-    // interrupted build goes on where it was.
-    let scratch = cache()?.join(format!("build-{sys}-crc"));
-    std::fs::create_dir_all(scratch.join("src"))?;
-    std::fs::write(scratch.join("src/lib.rs"), "")?;
-    let manifest = format!(
-        "[package]\nname = \"rocksdb-once\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[dependencies]\n\
-         rocksdb = {{ version = \"={bindings}\", default-features = false, features = [\"bindgen-runtime\"] }}\n\n[workspace]\n"
-    );
-    std::fs::write(scratch.join("Cargo.toml"), manifest)?;
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]).arg(scratch.join("Cargo.toml"));
-    command.arg("--target-dir").arg(scratch.join("target"));
-    command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
-    command.env("RUSTFLAGS", format!("{} {PROCESSOR}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
-    step("building RocksDB, once", "13 to 30 min on 2 cores", &mut command)?;
-    let library = find(&scratch.join("target/release/build"))
-        .context("the RocksDB build left no librocksdb.a; remove the cache folder and try again")?;
-    std::fs::create_dir_all(&folder)?;
-    let temporary = folder.join("librocksdb.a.new");
-    std::fs::copy(library, &temporary)?;
-    std::fs::rename(temporary, folder.join("librocksdb.a"))?;
-    std::fs::remove_dir_all(&scratch)?;
-    Ok(folder)
-}
-
-fn find(builds: &Path) -> Option<PathBuf> {
-    let entries = std::fs::read_dir(builds).ok()?.flatten();
-    entries.map(|entry| entry.path().join("out/librocksdb.a")).find(|path| path.exists())
 }

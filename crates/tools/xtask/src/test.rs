@@ -80,7 +80,7 @@ pub(crate) fn generate() -> Result<()> {
 }
 
 pub(crate) fn fuzz(seconds: &str) -> Result<()> {
-    let mut command = cargo(&setup::prepare(Purpose::Build)?);
+    let mut command = cargo(&setup::prepare_local(Purpose::Build)?);
     command.args([
         "test",
         "--release",
@@ -127,7 +127,7 @@ impl Runner {
     fn prepare(tier: Tier) -> Result<Runner> {
         let scratch = Scratch::take(target_dir().join("debug/balsa"), logs_dir())?;
         build_cache::make_room(&target_dir())?;
-        let setup = setup::prepare(if tier == Tier::Quick { Purpose::Build } else { Purpose::Test })?;
+        let setup = setup::prepare_local(if tier == Tier::Quick { Purpose::Build } else { Purpose::Test })?;
         let nextest = setup::nextest()?;
         let mut runner = Runner { setup, nextest, scratch, variables: Vec::new() };
         if tier != Tier::Quick {

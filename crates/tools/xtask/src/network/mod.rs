@@ -119,7 +119,8 @@ pub(crate) fn bench(flags: &[&str]) -> Result<()> {
     let kubernetes = setup::conda_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
     build_binaries(&setup, &["balsa"])?;
     let rows = Dev::temporary("network", |dev| measure(dev, &parts, &kubernetes))?;
-    let linked = if setup.rocksdb.is_some() { "" } else { ", RocksDB from ROCKSDB_LIB_DIR" };
+    let linked =
+        if setup.rocksdb == crate::rocksdb::Library::FromEnvironment { ", RocksDB from ROCKSDB_LIB_DIR" } else { "" };
     println!("\n3 masters, 3 workers, release build{linked}; medians of alternating rounds");
     println!("{:<30} {:>10} {:>10} {:<12} {:>6} {:>7}", "", "Balsa", "peer", "", "ratio", "target");
     rows.iter().for_each(|row| println!("{}", row.line()));

@@ -132,7 +132,7 @@ pub(crate) fn run(names: &[&str]) -> Result<()> {
     }
     setup::prepare(Purpose::Vm)?;
     let dir = setup::new_temp_dir("vm")?;
-    let dev = Dev { dir: dir.join("cluster") };
+    let dev = Dev { dir: dir.join("cluster"), binary: crate::binary() };
     let result = check(&dev, &dir, names);
     let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
     result.and(removed)

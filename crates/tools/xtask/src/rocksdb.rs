@@ -1,0 +1,126 @@
+//! Provides RocksDB in a cache outside the target directory, so that every clone and profile links it in seconds.
+
+use crate::setup::{cache, exists};
+use crate::{root, step};
+use anyhow::{Context, Result, ensure};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const HOW_TO_SKIP: &str = "== RocksDB is compiled now. To skip that, press Ctrl-C, install micromamba \
+    (https://mamba.readthedocs.io), and run this command again. It then uses conda-forge's build.";
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Library {
+    /// The directory of the `librocksdb.a` that was compiled here.
+    Compiled(PathBuf),
+    /// The directory of conda-forge's `librocksdb.so`. A binary that links it runs only on this host.
+    Conda(PathBuf),
+    /// Cargo inherits `ROCKSDB_LIB_DIR`.
+    FromEnvironment,
+}
+
+impl Library {
+    pub(crate) fn link(&self, cargo: &mut Command) {
+        match self {
+            Library::Compiled(directory) => cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1"),
+            Library::Conda(directory) => cargo.env("ROCKSDB_LIB_DIR", directory).env_remove("ROCKSDB_STATIC"),
+            Library::FromEnvironment => cargo,
+        };
+    }
+}
+
+pub(crate) fn for_distribution() -> Result<Library> {
+    if is_in_environment()? {
+        return Ok(Library::FromEnvironment);
+    }
+    compile("== Packages and benchmarks link RocksDB statically, so it is compiled now.").map(Library::Compiled)
+}
+
+/// conda-forge's library if it is in the cache or can be installed, and otherwise a compiled one.
+pub(crate) fn for_this_host() -> Result<Library> {
+    if is_in_environment()? {
+        return Ok(Library::FromEnvironment);
+    }
+    let sys = locked("librocksdb-sys")?;
+    let (_, version) = sys.split_once('+').context("the version of librocksdb-sys does not name that of RocksDB")?;
+    let prefix = cache()?.join("conda-rocksdb");
+    let directory = prefix.join("lib");
+    if directory.join(format!("librocksdb.so.{version}")).exists() {
+        return Ok(Library::Conda(directory));
+    }
+    if !exists("micromamba") {
+        return compile(HOW_TO_SKIP).map(Library::Compiled);
+    }
+    let mut install = Command::new("micromamba");
+    // The other variant links a second jemalloc.
+    install.args(["create", "-q", "-y", "-c", "conda-forge", &format!("rocksdb={version}=*default"), "-p"]).arg(prefix);
+    match step("installing conda-forge's RocksDB", "seconds", &mut install) {
+        Ok(()) => Ok(Library::Conda(directory)),
+        Err(error) => compile(&format!("== RocksDB is compiled now, because {error:#}")).map(Library::Compiled),
+    }
+}
+
+fn is_in_environment() -> Result<bool> {
+    let Some(directory) = std::env::var_os("ROCKSDB_LIB_DIR").map(PathBuf::from) else {
+        return Ok(false);
+    };
+    let library = if std::env::var_os("ROCKSDB_STATIC").is_some() { "librocksdb.a" } else { "librocksdb.so" };
+    ensure!(
+        directory.is_absolute() && directory.join(library).exists(),
+        "ROCKSDB_LIB_DIR={} is not the absolute path of a directory that contains {library}; correct or unset it",
+        directory.display()
+    );
+    Ok(true)
+}
+
+/// The version of a package in the lock file.
+fn locked(name: &str) -> Result<String> {
+    let lock = std::fs::read_to_string(root().join("Cargo.lock")).context("reading Cargo.lock")?;
+    let mut lines = lock.lines();
+    lines.find(|line| *line == format!("name = \"{name}\"")).with_context(|| format!("{name} is not in Cargo.lock"))?;
+    let version = lines.next().and_then(|line| line.strip_prefix("version = \"")?.strip_suffix('"'));
+    Ok(version.with_context(|| format!("{name} has no version in Cargo.lock"))?.to_string())
+}
+
+/// Lets RocksDB compute checksums in hardware. In software, they take about 8 % of the CPU time of batches of 2 KiB writes.
+/// On arm64, RocksDB detects the instructions at run time. SSE 4.2 is part of x86-64-v2, and `raft-disk` rejects a CPU that
+/// lacks it. PCLMULQDQ is part of no level, so it is not used.
+const CPU_FEATURES: &str = if cfg!(target_arch = "x86_64") { "-C target-feature=+sse4.2" } else { "" };
+
+/// Builds the static library, unless it is in the cache. `advice` is printed before a build.
+fn compile(advice: &str) -> Result<PathBuf> {
+    let (bindings, sys) = (locked("rocksdb")?, locked("librocksdb-sys")?);
+    let directory = cache()?.join(format!("librocksdb-{sys}-crc"));
+    if directory.join("librocksdb.a").exists() {
+        return Ok(directory);
+    }
+    eprintln!("{advice}");
+    // A separate package builds nothing else, and its separate directory lets an interrupted build continue.
+    let scratch = cache()?.join(format!("build-{sys}-crc"));
+    std::fs::create_dir_all(scratch.join("src"))?;
+    std::fs::write(scratch.join("src/lib.rs"), "")?;
+    let manifest = format!(
+        "[package]\nname = \"rocksdb-once\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[dependencies]\n\
+         rocksdb = {{ version = \"={bindings}\", default-features = false, features = [\"bindgen-runtime\"] }}\n\n[workspace]\n"
+    );
+    std::fs::write(scratch.join("Cargo.toml"), manifest)?;
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]).arg(scratch.join("Cargo.toml"));
+    command.arg("--target-dir").arg(scratch.join("target"));
+    command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
+    command.env("RUSTFLAGS", format!("{} {CPU_FEATURES}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
+    step("building RocksDB, once", "13 to 30 min on 2 cores", &mut command)?;
+    let library = find(&scratch.join("target/release/build"))
+        .context("the RocksDB build left no librocksdb.a; remove the cache directory and try again")?;
+    std::fs::create_dir_all(&directory)?;
+    let temporary = directory.join("librocksdb.a.new");
+    std::fs::copy(library, &temporary)?;
+    std::fs::rename(temporary, directory.join("librocksdb.a"))?;
+    std::fs::remove_dir_all(&scratch)?;
+    Ok(directory)
+}
+
+fn find(builds: &Path) -> Option<PathBuf> {
+    let entries = std::fs::read_dir(builds).ok()?.flatten();
+    entries.map(|entry| entry.path().join("out/librocksdb.a")).find(|path| path.exists())
+}
