@@ -66,6 +66,20 @@ fn hide_cgroup_v2() -> io::Result<()> {
     if is_usable { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// AppArmor 4 labels /usr/bin/crun with a profile that restricts nothing. crun takes that for confinement, and stacks
+/// it on the profile of a container that must not gain privileges, whose processes then cannot signal each other.
+/// A profile that does restrict crun or this process stays in effect.
+fn avoid_apparmor_label() -> io::Result<()> {
+    // Without AppArmor, these files do not exist.
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    if read("/proc/self/attr/apparmor/current").trim() != "unconfined"
+        || !read("/sys/kernel/security/apparmor/profiles").lines().any(|line| line == "crun (unconfined)")
+    {
+        return Ok(());
+    }
+    std::fs::write("/proc/self/attr/apparmor/exec", "exec unconfined")
+}
+
 /// Whether a standard stream is a device. For an unused one, containerd passes the host's `/dev/null`.
 fn is_device(number: u8) -> io::Result<bool> {
     Ok(std::fs::metadata(format!("/proc/self/fd/{number}"))?.file_type().is_char_device())
@@ -113,7 +127,7 @@ fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
     match words[..] {
         // These enter no cgroup, and a mount namespace costs more with every pod.
         ["--root", _, "--log", _, "--log-format", _, "start" | "kill" | "delete" | "state", ..] => {}
-        _ => hide_cgroup_v2()?,
+        _ => hide_cgroup_v2().and_then(|()| avoid_apparmor_label())?,
     }
     replace_devices(&words, &mut command)?;
     Err(command.args(&arguments).exec())
