@@ -151,9 +151,9 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             // One that runs pods so already goes on: they would run with nobody to end them.
             if !why.is_empty() && nix::unistd::geteuid().is_root() && !runs_processes() {
                 bail!(
-                    "runtime: {why}. Install the missing programs (Debian: apt-get install containerd runc \
-                     nftables iproute2), or set `runtime: process`. The process runtime \
-                     provides no isolation: any user who can create pods gets root access to this host"
+                    "runtime: {why}. Install the missing programs (Debian: {}), or set `runtime: process`. The process \
+                     runtime provides no isolation: any user who can create pods gets root access to this host",
+                    runtime::containerd::install_command(&runtime::containerd::missing_programs())
                 );
             }
             if !why.is_empty() {
@@ -208,13 +208,14 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 state: state.clone(),
                 cni_conf: network.cni_conf.clone(),
                 cni_socket: state.join("cni.sock"),
+                cgroup_parent: cgroup.clone(),
                 oci_runtime: config.oci_runtime.clone(),
                 registries: Some(image_source::directory(dir)?),
                 stream_address: "127.0.0.1".into(),
                 selinux: config.selinux,
             };
             let cni = netd::cni::Server::start(&options.cni_socket, &network.ipam).context("serving CNI requests")?;
-            let (daemon, repaired) = runtime::containerd::store::start(options, &cgroup).await?;
+            let (daemon, repaired) = runtime::containerd::store::start(options).await?;
             notice = repaired.map(|why| ("RuntimeRebuilt", why.to_string()));
             Some((daemon, cni))
         }
@@ -240,6 +241,9 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
     });
+    if let Some(why) = daemon.as_ref().and_then(|(daemon, _)| daemon.failure()) {
+        runtime.record_failed_trial(why);
+    }
     // The guard kills a pod by its cgroup.
     let can_fence = !uses_systemd || !runtime.has_pods_without_cgroups().await?;
     if !can_fence {

@@ -251,8 +251,9 @@ impl Shared {
         }
         tracing::warn!(%why, "the container runtime is not ready");
         let has_pods = assigned::kept::has_any(&self.options.dir);
-        let since = known.map_or_else(|| self.now(), |known| known.since);
-        self.node.health.send_replace(Some(node::health::Outage { why, since, has_pods }));
+        let is_responding = matches!(error, runtime::Error::CannotStartPods(_));
+        let since = known.filter(|known| !known.is_responding).map_or_else(|| self.now(), |known| known.since);
+        self.node.health.send_replace(Some(node::health::Outage { why, since, has_pods, is_responding }));
     }
 
     pub(crate) fn report(&self, status: pb::PodStatus) {

@@ -47,6 +47,9 @@ pub enum Error {
     /// The runtime itself, or the way to it, is down.
     #[error("the container runtime cannot be reached: {0}")]
     Unreachable(String),
+    /// The runtime responds, but not even an empty pod starts. Running pods are not affected.
+    #[error("cannot start pods: {0}")]
+    CannotStartPods(String),
     #[error("{0}")]
     Failed(String),
     #[error("{action} {path}")]

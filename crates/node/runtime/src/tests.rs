@@ -200,6 +200,7 @@ async fn containerd_keeps_the_contract() {
         state: contained.state.clone(),
         cni_conf: dir.path().join("cni"),
         cni_socket: contained.state.join("cni.sock"),
+        cgroup_parent: contained.cgroup.clone(),
         oci_runtime: None,
         registries: None,
         stream_address: "127.0.0.1".into(),

@@ -12,7 +12,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const PACKAGES: &str = "On Debian, run: apt-get install containerd runc crun nftables iproute2 kmod";
 
 pub(super) fn all(config: &Config) -> Vec<Finding> {
     let mut findings = vec![space(config.data_dir()), encryption(config)];
@@ -318,20 +317,25 @@ fn runtime(worker: &WorkerConfig) -> Finding {
                 failed(format!("{}: {error}", socket.display()), "Start the runtime, or correct runtimeSocket.")
             }
         },
-        (None, missing) if missing.is_empty() => match runtime::containerd::crun_conflict() {
-            None => Finding::ok("runtime", "containerd, runc and the network tools are installed"),
-            Some(why) if worker.oci_runtime.as_deref() == Some("crun") => {
-                failed(why, "Upgrade crun, or remove ociRuntime.")
-            }
-            Some(why) => Finding::new(
-                Level::Warning,
-                "runtime",
-                format!("{why}, so pods use runc"),
-                "Upgrade crun for faster starts.",
-            ),
-        },
-        (None, missing) => failed(format!("missing: {}", missing.join(", ")), PACKAGES),
+        (None, missing) if missing.is_empty() => crun(worker),
+        (None, missing) => failed(
+            format!("missing: {}", missing.join(", ")),
+            &format!("On Debian, run: {}", runtime::containerd::install_command(&missing)),
+        ),
     }
+}
+
+/// Reports the result of the worker's trial.
+fn crun(worker: &WorkerConfig) -> Finding {
+    let run_dir = DataDir(worker.data_dir.clone()).run_dir();
+    let Some(why) = run_dir.ok().and_then(|dir| runtime::containerd::crun_failure(&dir)) else {
+        return Finding::ok("runtime", "containerd, runc and the network tools are installed");
+    };
+    let message = format!("crun cannot start a pod: {why}");
+    if worker.oci_runtime.as_deref() == Some("crun") {
+        return Finding::new(Level::Error, "runtime", message, "Upgrade crun, or remove ociRuntime.");
+    }
+    Finding::new(Level::Warning, "runtime", message, "Pods use runc instead. Upgrade crun for faster starts.")
 }
 
 /// `swaps` is the text of /proc/swaps, and `release` is the kernel's version.

@@ -351,9 +351,7 @@ pub(crate) fn status(state: &State) -> Value {
     let ready = match &unhealthy {
         _ if state.shutdown.borrow().is_some() => condition("Ready", false, "KubeletNotReady", "node is shutting down"),
         _ if let Some(fault) = &fitness.fault => condition("Ready", false, "KubeletNotReady", fault),
-        Some(outage) if !outage.is_tolerated(now) => {
-            condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {}", outage.why))
-        }
+        Some(outage) if !outage.is_tolerated(now) => condition("Ready", false, "KubeletNotReady", &outage.message()),
         _ => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
     };
     let memory = match state.pressure.borrow().contains(&Resource::Memory) {
@@ -404,10 +402,9 @@ pub(crate) fn status(state: &State) -> Value {
         },
     });
     if let (Some(outage), Some(conditions)) = (&unhealthy, status["conditions"].as_array_mut()) {
-        let message = format!("container runtime is down: {}", outage.why);
         // kubectl users expect Ready to be the last condition.
         conditions
-            .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
+            .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message()));
     }
     let ports = state.proxy_ports.borrow().clone();
     if !ports.is_empty()

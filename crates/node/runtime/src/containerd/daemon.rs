@@ -7,7 +7,9 @@
 use super::channel;
 use super::cri::VersionRequest;
 use super::cri::runtime_service_client::RuntimeServiceClient;
+use super::installed::{self, Choice, Tried};
 use super::programs::{self, Helpers, SHIM_GROUP, quoted};
+use super::trial::Trial;
 use crate::image::{self, Recipe};
 use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
@@ -24,6 +26,8 @@ const START_MAX: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 /// How often its life is looked at.
 const WATCH_EVERY: Duration = Duration::from_millis(200);
+/// How often the installed programs are compared with those in use.
+const PROGRAMS_EVERY: Duration = Duration::from_secs(1);
 /// A daemon that dies at once is started again later and later, up to half a minute.
 const RESTART: Backoff = Backoff::new(200, 30_000);
 /// One that lived this long starts over at the short end.
@@ -47,7 +51,9 @@ pub struct DaemonOptions {
     pub cni_conf: PathBuf,
     /// The socket on which the worker serves CNI requests.
     pub cni_socket: PathBuf,
-    /// `runc`, `crun` or `nvidia`. `None`: crun if it is installed.
+    /// The parent of the pods' cgroups.
+    pub cgroup_parent: String,
+    /// `runc`, `crun` or `nvidia`. `None`: crun if it is installed and works.
     pub oci_runtime: Option<String>,
     /// Mirrors and credentials of registries, in containerd's `certs.d` layout.
     pub registries: Option<PathBuf>,
@@ -72,24 +78,23 @@ fn rotate_log(path: &Path) -> std::io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.set_len(0)
 }
 
-/// The programs that real containers need and this machine lacks.
-pub fn missing_programs() -> Vec<&'static str> {
-    ["containerd", "ctr", "runc", "nft", "ip"].into_iter().filter(|name| programs::find(name).is_none()).collect()
-}
-
 pub struct Daemon {
     options: DaemonOptions,
+    /// The `installed::fingerprint` of the programs that containerd was configured for.
+    programs: String,
+    /// The error of the trial, if no pod could be started with them.
+    failure: Option<String>,
 }
 
 impl Daemon {
     /// Starts containerd, or finds the one an earlier worker started, and gives it the sandbox image.
     pub async fn start(options: DaemonOptions) -> Result<Daemon, Error> {
-        let missing = missing_programs();
+        let missing = installed::missing_programs();
         if !missing.is_empty() {
             return Err(Error::Failed(format!(
-                "the containerd runtime needs {}; install them (Debian: apt-get install containerd runc \
-                 nftables iproute2) or set runtime: process",
-                missing.join(", ")
+                "the containerd runtime needs {}; install them (Debian: {}) or set runtime: process",
+                missing.join(", "),
+                installed::install_command(&missing)
             )));
         }
         let layout = cgroup::layout(cgroup::root());
@@ -100,19 +105,68 @@ impl Daemon {
         for dir in [&options.root, &options.state, &options.cni_conf] {
             std::fs::create_dir_all(dir).map_err(Error::io("creating", dir))?;
         }
-        helpers(&options).install(&options.cni_socket)?;
-        let (config, daemon) = (config(&options)?, Daemon { options });
-        let path = daemon.config_file();
+        let mut daemon = Daemon { options, programs: installed::fingerprint(), failure: None };
+        daemon.adapt_to_programs().await?;
+        Ok(daemon)
+    }
+
+    /// Why no pod could be started when containerd was set up.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    /// Runs containerd with the installed programs. If they are new, this tries them, and drops a crun that fails.
+    async fn adapt_to_programs(&mut self) -> Result<(), Error> {
+        helpers(&self.options).install(&self.options.cni_socket)?;
+        if let Some(tried) = Tried::read(&self.options.state, &self.programs) {
+            return self.run(tried.crun_failure.as_deref()).await;
+        }
+        self.run(None).await?;
+        let default = programs::default_handler(self.options.oci_runtime.as_deref(), programs::find, None)?;
+        let socket = Daemon::socket(&self.options.state);
+        let trial = Trial { channel: channel(&socket), cgroup_parent: self.options.cgroup_parent.clone() };
+        match installed::choose(&trial, default, programs::find("crun").is_some()).await {
+            Choice::Works { crun_failure } => {
+                let tried = Tried { fingerprint: self.programs.clone(), crun_failure };
+                tried.write(&self.options.state).map_err(Error::io("writing to", &self.options.state))?;
+                if let Some(why) = &tried.crun_failure {
+                    tracing::warn!(why, "crun cannot start a pod, so it is not used");
+                    self.run(Some(why)).await?;
+                }
+            }
+            Choice::Fails(why) => self.failure = Some(why),
+            Choice::Unknown => tracing::warn!("containerd did not finish a trial pod in time"),
+        }
+        Ok(())
+    }
+
+    /// Starts containerd, or restarts it if its configuration or its programs have changed. An older containerd cannot
+    /// use a newer shim.
+    async fn run(&self, crun_failure: Option<&str>) -> Result<(), Error> {
+        let config = format!("# {}\n{}", self.programs, config(&self.options, crun_failure)?);
+        let path = self.config_file();
         if std::fs::read_to_string(&path).is_ok_and(|old| old != config) {
-            daemon.stop().await?;
+            self.stop().await?;
         }
         std::fs::write(&path, config).map_err(Error::io("writing", &path))?;
-        if !daemon.is_alive() {
-            daemon.spawn()?;
+        if !self.is_alive() {
+            self.spawn()?;
         }
-        daemon.wait_ready().await?;
-        daemon.import_pause().await?;
-        Ok(daemon)
+        self.wait_ready().await?;
+        self.import_pause().await
+    }
+
+    /// Adapts to new programs once two checks agree on them, because a package manager replaces one file at a time.
+    async fn follow_programs(&mut self, seen: &mut String) {
+        let before = std::mem::replace(seen, installed::fingerprint());
+        if *seen == self.programs || *seen != before || !installed::missing_programs().is_empty() {
+            return;
+        }
+        tracing::info!("the host's container programs have changed");
+        self.programs = before;
+        if let Err(error) = self.adapt_to_programs().await {
+            tracing::error!(%error, "cannot run containerd with the new programs");
+        }
     }
 
     pub fn socket(state: &Path) -> PathBuf {
@@ -142,7 +196,7 @@ impl Daemon {
     /// Stops containerd, which reads its configuration only when it starts. Containers keep running.
     async fn stop(&self) -> Result<(), Error> {
         let Some(id) = ProcessId::read(&self.pid_file()).filter(ProcessId::is_alive) else { return Ok(()) };
-        tracing::info!("restarting containerd, because its configuration has changed");
+        tracing::info!("restarting containerd, because its configuration or its programs have changed");
         let began = tokio::time::Instant::now();
         for (signal, until) in [(Signal::SIGTERM, START_MAX / 3), (Signal::SIGKILL, START_MAX)] {
             if id.is_alive() && kill(Pid::from_raw(id.pid), signal).is_ok() {
@@ -221,11 +275,16 @@ impl Daemon {
         imported
     }
 
-    /// Starts it again whenever it has died. Runs for as long as the worker does.
-    pub async fn supervise(self) {
+    /// Starts it again whenever it has died or was upgraded. Runs for as long as the worker does.
+    pub async fn supervise(mut self) {
         let (mut n_failures, mut since) = (0, tokio::time::Instant::now());
+        let (mut seen, mut seen_at) = (self.programs.clone(), since);
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
+            if seen_at.elapsed() >= PROGRAMS_EVERY {
+                self.follow_programs(&mut seen).await;
+                seen_at = tokio::time::Instant::now();
+            }
             let log = self.log_file();
             if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > LOG_BYTES_MAX)
                 && let Ok(Err(error)) = tokio::task::spawn_blocking(move || rotate_log(&log)).await
@@ -367,13 +426,14 @@ fn helpers(options: &DaemonOptions) -> Helpers {
     Helpers(options.root.join("bin"))
 }
 
-fn config(options: &DaemonOptions) -> Result<String, Error> {
-    let (state, conflict) = (&options.state, programs::crun_conflict());
+fn config(options: &DaemonOptions, crun_failure: Option<&str>) -> Result<String, Error> {
+    let state = &options.state;
     let registries = match &options.registries {
         Some(dir) => format!("  [plugins.\"io.containerd.grpc.v1.cri\".registry]\n    config_path = {}\n", quoted(dir)),
         None => String::new(),
     };
-    let usable = |name: &str| if name == "crun" && conflict.is_some() { None } else { helpers(options).usable(name) };
+    let usable =
+        |name: &str| if name == "crun" && crun_failure.is_some() { None } else { helpers(options).usable(name) };
     // oom_score and restrict_oom_score_adj: a machine that withholds CAP_SYS_RESOURCE refuses scores
     // below our own, and would start no sandbox at all.
     // netns_mounts_under_state_dir and runc's Root: their defaults are shared with other containerds.
@@ -415,8 +475,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         SystemdCgroup = false
 {handlers}"#,
         handlers = programs::handlers(state, usable),
-        default_handler =
-            programs::default_handler(options.oci_runtime.as_deref(), programs::find, conflict.as_deref())?,
+        default_handler = programs::default_handler(options.oci_runtime.as_deref(), programs::find, crun_failure)?,
         oom_score = if may_lower_oom_scores() { OOM_SCORE } else { 0 },
         selinux = options.selinux,
         restrict = !may_lower_oom_scores(),

@@ -10,16 +10,18 @@ mod exec;
 mod external;
 mod features;
 mod image_contents;
+mod installed;
 mod limits;
 mod programs;
 mod project_quota;
 mod spec;
 mod stops;
 pub mod store;
+mod trial;
 
-pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, protect_from_oom_killer};
+pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, protect_from_oom_killer};
 pub use external::External;
-pub use programs::crun_conflict;
+pub use installed::{crun_failure, install_command, missing_programs};
 
 use crate::cgroup_tree::{self, Settings};
 use crate::{
@@ -107,6 +109,7 @@ pub struct ContainerdRuntime {
     shims: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     features: Mutex<Features>,
     features_read: Mutex<Option<std::time::Instant>>,
+    trials: Arc<trial::Monitor>,
 }
 
 /// What a container's status tells beyond the list.
@@ -185,7 +188,9 @@ fn time(nanos: i64) -> Timestamp {
 impl ContainerdRuntime {
     pub fn new(options: ContainerdOptions) -> ContainerdRuntime {
         let channel = channel(&options.socket);
+        let trial = trial::Trial { channel: channel.clone(), cgroup_parent: options.cgroup_parent.clone() };
         ContainerdRuntime {
+            trials: trial::Monitor::new(trial),
             options,
             channel,
             version: Mutex::new("containerd://".into()),
@@ -199,6 +204,11 @@ impl ContainerdRuntime {
             features: Mutex::default(),
             features_read: Mutex::default(),
         }
+    }
+
+    /// Makes the runtime unhealthy until a trial pod starts.
+    pub fn record_failed_trial(&self, why: &str) {
+        self.trials.record_failure(why.into());
     }
 
     fn client(&self) -> RuntimeServiceClient<Channel> {
@@ -374,7 +384,8 @@ impl Runtime for ContainerdRuntime {
             *self.features.lock() = features::of(&version.runtime_version, &response);
             *self.features_read.lock() = Some(std::time::Instant::now());
         }
-        readiness(&response.status.unwrap_or_default().conditions)
+        readiness(&response.status.unwrap_or_default().conditions)?;
+        self.trials.check()
     }
 
     fn features(&self) -> Features {
@@ -462,6 +473,7 @@ impl Runtime for ContainerdRuntime {
         match result {
             Ok(response) => Ok(response.pod_sandbox_id),
             Err(status) => {
+                self.trials.suspect();
                 self.clear_half_made(spec).await?;
                 self.remove_cgroup(group).await;
                 Err(failed(status))

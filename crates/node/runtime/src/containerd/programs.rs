@@ -77,42 +77,16 @@ impl Helpers {
     }
 }
 
-/// The numbers of the first word that is a version, as in `containerd github.com/containerd/containerd v2.0.1 88aa2f`.
-fn version_in(output: &str) -> Option<Vec<u32>> {
-    let is_version = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
-    let word = output.split_whitespace().map(|word| word.trim_start_matches('v')).find(is_version)?;
-    Some(word.split(|one: char| !one.is_ascii_digit()).map_while(|part| part.parse().ok()).collect())
-}
-
-/// The arguments are the outputs of `--version`.
-fn conflict_between(containerd: &str, crun: &str) -> Option<String> {
-    let (containerd, crun) = (version_in(containerd)?, version_in(crun)?);
-    if containerd < vec![2] || crun >= vec![1, 14, 3] {
-        return None;
-    }
-    Some("crun before 1.14.3 rejects the containers of containerd 2".into())
-}
-
-/// Why the installed crun cannot be used with the installed containerd. It runs both programs.
-pub fn crun_conflict() -> Option<String> {
-    let version = |name: &str| {
-        let output = std::process::Command::new(find(name)?).arg("--version").output().ok()?;
-        String::from_utf8(output.stdout).ok()
-    };
-    let crun = version("crun")?;
-    conflict_between(&version("containerd")?, &crun)
-}
-
 /// The handler of pods without a RuntimeClass. crun starts a container in a fraction of the time that runc takes.
 pub(super) fn default_handler<'a>(
     wanted: Option<&'a str>,
     find: impl Fn(&str) -> Option<PathBuf>,
-    crun_conflict: Option<&str>,
+    crun_failure: Option<&str>,
 ) -> Result<&'a str, Error> {
     match wanted {
-        None => Ok(if find("crun").is_some() && crun_conflict.is_none() { "crun" } else { "runc" }),
-        Some("crun") if let Some(why) = crun_conflict => {
-            Err(Error::Failed(format!("ociRuntime: {why}; upgrade crun, or specify runc")))
+        None => Ok(if find("crun").is_some() && crun_failure.is_none() { "crun" } else { "runc" }),
+        Some("crun") if let Some(why) = crun_failure => {
+            Err(Error::Failed(format!("ociRuntime: crun cannot start a pod ({why}); upgrade crun, or specify runc")))
         }
         Some(name @ ("runc" | "crun")) if find(name).is_some() => Ok(name),
         Some(name @ "nvidia") if find("nvidia-container-runtime").is_some() => Ok(name),
@@ -221,18 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_crun_is_not_used_with_containerd_2() {
-        let (old, new) = ("containerd github.com/containerd/containerd 1.6.20~ds1 1.6", "containerd x/v2 v2.0.1 88aa");
-        let cases = [
-            (old, "1.8.1", false),
-            (new, "1.8.1", true),
-            (new, "1.14.1", true),
-            (new, "1.14.3", false),
-            (new, "1.21", false),
-        ];
-        for (containerd, crun, expected) in cases {
-            assert_eq!(conflict_between(containerd, &format!("crun version {crun}\n")).is_some(), expected, "{crun}");
-        }
+    fn a_crun_that_failed_its_trial_is_not_used() {
         assert_eq!(default_handler(None, among(&["runc", "crun"]), Some("old")).unwrap(), "runc");
         assert!(default_handler(Some("crun"), among(&["runc", "crun"]), Some("old")).is_err());
     }

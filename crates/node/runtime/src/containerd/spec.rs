@@ -104,14 +104,15 @@ impl ContainerdRuntime {
         }
     }
 
-    /// A shim creates one container at a time, so a namespace has several. It never serves two namespaces.
+    /// A shim creates one container at a time, so a namespace has several. It never serves two namespaces, and
+    /// after an upgrade of containerd, new pods get new shims.
     pub(super) fn shim_group(&self, pod: &SandboxSpec) -> Option<String> {
         const GROUPS: usize = 4;
         if !self.options.is_private || !pod.shares_shim || !pod.handler.is_empty() {
             return None;
         }
         let group = pod.uid.bytes().map(usize::from).sum::<usize>() % GROUPS;
-        Some(format!("{}.{group}", pod.namespace))
+        Some(format!("{}.{group}.{}", pod.namespace, self.version.lock()))
     }
 
     pub(super) fn sandbox_config(&self, pod: &SandboxSpec) -> cri::PodSandboxConfig {

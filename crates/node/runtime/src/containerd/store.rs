@@ -40,8 +40,8 @@ fn record(state: &Path, store: &Path) -> std::io::Result<()> {
 }
 
 /// Ends containerd and its containers, and removes their state, as a reboot does.
-async fn end(options: &DaemonOptions, cgroup_parent: &str) -> Result<(), Error> {
-    let (state, cgroup_parent) = (options.state.clone(), cgroup_parent.to_string());
+async fn end(options: &DaemonOptions) -> Result<(), Error> {
+    let (state, cgroup_parent) = (options.state.clone(), options.cgroup_parent.clone());
     let work = move || {
         clean_up(&state, &cgroup_parent);
         let remove =
@@ -52,22 +52,19 @@ async fn end(options: &DaemonOptions, cgroup_parent: &str) -> Result<(), Error> 
 }
 
 /// Starts containerd. Also returns why its containers had to be ended first, if they had.
-pub async fn start(options: DaemonOptions, cgroup_parent: &str) -> Result<(Daemon, Option<&'static str>), Error> {
+pub async fn start(options: DaemonOptions) -> Result<(Daemon, Option<&'static str>), Error> {
     let (state, store) = (options.state.clone(), options.root.join("data"));
-    let started = repair_and_start(options, cgroup_parent).await?;
+    let started = repair_and_start(options).await?;
     record(&state, &store).map_err(Error::io("writing", &state.join(DATABASE_ID)))?;
     Ok(started)
 }
 
-async fn repair_and_start(
-    options: DaemonOptions,
-    cgroup_parent: &str,
-) -> Result<(Daemon, Option<&'static str>), Error> {
+async fn repair_and_start(options: DaemonOptions) -> Result<(Daemon, Option<&'static str>), Error> {
     let (store, log) = (options.root.join("data"), options.root.join("containerd.log"));
     let mut repaired = None;
     if is_replaced(&options.state, &store) {
         tracing::warn!("the data directory was replaced under a running containerd; restarting all containers");
-        end(&options, cgroup_parent).await?;
+        end(&options).await?;
         repaired = Some("The data directory was replaced under a running containerd, so all containers were restarted");
     }
     let logged = log.metadata().map_or(0, |meta| meta.len() as usize);
@@ -81,7 +78,7 @@ async fn repair_and_start(
         return Err(Error::Failed(format!("{error}\nIf its store is damaged, remove {store}, {remedy}")));
     }
     tracing::warn!(%error, store = %store.display(), "the database of containerd is damaged; rebuilding its store");
-    end(&options, cgroup_parent).await?;
+    end(&options).await?;
     let removed =
         tokio::task::spawn_blocking(move || crate::tree::empty(&store).map_err(Error::io("emptying", &store)));
     removed.await.map_err(|error| Error::Failed(error.to_string()))??;
