@@ -34,6 +34,8 @@ pub struct Local {
 pub struct LocalPod {
     pub pod: Pod,
     pub host_ports: Vec<HostPort>,
+    /// The worker cannot read the pod's assignment. Every policy of its namespace isolates it, and none allows it anything.
+    pub has_unknown_labels: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

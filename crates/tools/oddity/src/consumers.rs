@@ -190,7 +190,7 @@ fn plan_network(view: &View) {
                 let pod = project::pod(record).unwrap_or_default();
                 local
                     .pods
-                    .insert((namespace.clone(), name.clone()), LocalPod { pod: pod.clone(), host_ports: Vec::new() });
+                    .insert((namespace.clone(), name.clone()), LocalPod { pod: pod.clone(), ..LocalPod::default() });
                 serde_json::to_vec(&pod)
             }
             _ => continue,

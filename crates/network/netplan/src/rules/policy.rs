@@ -10,7 +10,7 @@ use super::{Context, of_family, outside, proxy_peer};
 use crate::model::{IpBlock, Name, Pod, Policy, PolicyPeer, PolicyPort, PolicyRule, Port, Protocol};
 use crate::nft::{Family, Item, Items, digest_name};
 use crate::planner::Contribution;
-use crate::{BRIDGE, Changes};
+use crate::{BRIDGE, Changes, LocalPod};
 use ipnet::IpNet;
 use objects::selector::{Labels, Selector};
 use objects::views::LabelSelector;
@@ -102,7 +102,8 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
     }
     let dns = context.cluster.settings.dns.map(dns_pod);
     // A local pod is known here before the masters have stored its address.
-    let local = context.local.pods.iter().map(|(name, local)| (name.0.as_str(), &local.pod));
+    let known = context.local.pods.iter().filter(|(_, local)| !local.has_unknown_labels);
+    let local = known.map(|(name, local)| (name.0.as_str(), &local.pod));
     let pods = context.cluster.pods.iter().map(|(name, pod)| (name.0.as_str(), pod)).chain(local);
     let pods = pods.chain(dns.iter().map(|pod| ("kube-system", pod))).collect();
     let mut compiler =
@@ -113,7 +114,7 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
             for (direction, map) in [(Direction::Ingress, "isolated_ingress"), (Direction::Egress, "isolated_egress")] {
                 let family = Family::of(*address);
                 let chain = match contain::run(Unit::Network, || {
-                    compiler.pod_chain(namespace, &local.pod, direction, family, out)
+                    compiler.pod_chain(namespace, local, direction, family, out)
                 }) {
                     Ok(Some(chain)) => chain,
                     Ok(None) => continue,
@@ -156,7 +157,7 @@ impl<'a> Compiler<'a> {
     fn pod_chain(
         &mut self,
         namespace: &'a str,
-        pod: &'a Pod,
+        LocalPod { pod, has_unknown_labels, .. }: &'a LocalPod,
         direction: Direction,
         family: Family,
         out: &mut Contribution,
@@ -172,6 +173,7 @@ impl<'a> Compiler<'a> {
             }
             // Past the budget, a policy selects every pod and allows nothing.
             spent.matches > MATCHES_MAX
+                || *has_unknown_labels
                 || Selector::from_object(&policy.pod_selector).is_none_or(|selector| selector.matches(&pod.labels))
         };
         let policies = self.context.cluster.policies.range((namespace.into(), "".into())..);
@@ -179,6 +181,9 @@ impl<'a> Compiler<'a> {
             policies.take_while(|(name, _)| name.0 == namespace).filter(isolates).collect();
         if policies.is_empty() {
             return None;
+        }
+        if *has_unknown_labels {
+            return Some(out.items.shared_chain(family, "policy", &["drop".into()]));
         }
         let destination = (direction == Direction::Ingress).then_some(pod);
         let named_ports = destination

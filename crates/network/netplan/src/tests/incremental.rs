@@ -172,7 +172,10 @@ impl Draw {
             2 | 3 => drop(worker.local.pods.remove(&name)),
             _ => {
                 let pod: Pod = serde_json::from_value(self.pod()).unwrap();
-                worker.local.pods.insert(name, LocalPod { pod, host_ports: self.list(1, host_port) });
+                worker
+                    .local
+                    .pods
+                    .insert(name, LocalPod { pod, host_ports: self.list(1, host_port), ..LocalPod::default() });
             }
         }
     }

@@ -30,6 +30,19 @@ fn the_flows_of_a_pod_or_a_peer_end_with_it() {
 }
 
 #[test]
+fn a_pod_with_unknown_labels_is_isolated_by_every_policy_of_its_namespace() {
+    let script = |has_unknown_labels| {
+        let mut worker = guarded(json!({"matchLabels": {"app": "db"}}), json!({}));
+        worker.local.pods.values_mut().for_each(|pod| pod.has_unknown_labels = has_unknown_labels);
+        crate::nft::script(&worker.update().rules)
+    };
+    assert!(!script(false).contains("isolated_ingress { 10.244.1.2 "));
+    let closed = script(true);
+    assert!(closed.contains("isolated_ingress { 10.244.1.2 ") && !closed.contains("@peers"), "{closed}");
+    assert!(!closed.contains("isolated_egress { 10.244.1.2 "), "no policy restricts egress");
+}
+
+#[test]
 fn a_large_selector_counts_against_the_budget_of_its_namespace() {
     let huge = json!({"matchExpressions": vec![json!({"key": "k", "operator": "DoesNotExist"}); 40_000]});
     let mut worker = guarded(json!({}), huge);

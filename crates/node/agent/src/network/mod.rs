@@ -22,6 +22,7 @@ use objects::{Event, Value, ValueExt};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -107,16 +108,23 @@ fn host_ports(pod: &Value) -> Vec<HostPort> {
 
 /// The pods that have a network of their own here.
 fn local_pods(state: &State) -> BTreeMap<Name, LocalPod> {
+    let own_node = &state.options.node.name;
+    let subnets =
+        state.feed.lock().cluster.nodes.get(own_node.as_str()).map(|own| own.pod_cidrs.clone()).unwrap_or_default();
     let (worlds, pods) = (state.worlds.borrow().clone(), state.pods.lock());
     let local = worlds.iter().filter(|sandbox| sandbox.ready).filter_map(|sandbox| {
-        let assignment = pods.get(&sandbox.uid)?.borrow();
+        let name = (sandbox.namespace.as_str().into(), sandbox.uid.as_str().into());
+        let addresses: Vec<IpAddr> = sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+        let Some(assignment) = pods.get(&sandbox.uid) else {
+            // A pod in the host's network has the node's address.
+            let has_own_network = addresses.iter().any(|ip| subnets.iter().any(|subnet| subnet.contains(ip)));
+            let pod = Pod { addresses, ..Pod::default() };
+            return has_own_network.then(|| (name, LocalPod { pod, host_ports: Vec::new(), has_unknown_labels: true }));
+        };
+        let assignment = assignment.borrow();
         let object = Some(&assignment.pod).filter(|pod| pod.at("spec.hostNetwork") != true)?;
-        let addresses = sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect();
         let pod = Pod { labels: labels(object), addresses, named_ports: project::named_ports(object) };
-        Some((
-            (sandbox.namespace.as_str().into(), sandbox.uid.as_str().into()),
-            LocalPod { pod, host_ports: host_ports(object) },
-        ))
+        Some((name, LocalPod { pod, host_ports: host_ports(object), has_unknown_labels: false }))
     });
     local.collect()
 }

@@ -181,7 +181,7 @@ impl Cluster {
         }
         let mut local = Local { node: NODE.into(), ..Local::default() };
         for record in view.pods_of_node(NODE) {
-            let pod = LocalPod { pod: netplan::project::pod(record).unwrap_or_default(), host_ports: Vec::new() };
+            let pod = LocalPod { pod: netplan::project::pod(record).unwrap_or_default(), ..LocalPod::default() };
             local.pods.insert((record.key.namespace.clone(), record.key.name.clone()), pod);
         }
         let mut planner = Planner::default();
