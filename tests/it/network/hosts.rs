@@ -118,6 +118,19 @@ pub(super) fn forward_policy_drop(lab: &Lab) {
     assert!(listings.iter().all(|listing| listing.contains("policy drop")), "the policy was changed: {listings:?}");
 }
 
+/// systemd-networkd removes them whenever it configures a link. The periodic repair would need 40 s for five rounds.
+pub(super) fn removed_routes_return_at_once(lab: &Lab) {
+    let routes = || lab.shell("worker-1", "ip route show proto 98; ip -6 route show proto 98");
+    let (before, started) = (routes(), std::time::Instant::now());
+    assert!(before.contains(" via "), "{before}");
+    for _ in 0..5 {
+        lab.shell("worker-1", "ip route flush proto 98; ip -6 route flush proto 98");
+        eventually(REPAIR, || Some(routes()).filter(|now| *now != before).map_or(Ok(()), Err));
+    }
+    assert!(started.elapsed() < 2 * REPAIR, "the routes returned only with the periodic repair");
+    check("the pod network", &mesh(lab));
+}
+
 /// worker-2 gets a network of its own, and the switch becomes a router that has no routes to the pods. The other
 /// workers keep their prefix lengths, so only worker-2 can see from its own addresses that it needs the tunnel.
 pub(super) fn vxlan_without_a_shared_link(lab: &Lab) {

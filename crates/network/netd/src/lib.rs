@@ -16,11 +16,13 @@ mod host;
 pub mod mtu;
 pub mod neighbour;
 pub mod resolv;
+mod route_watch;
 mod stamps;
 
 pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of, source_for};
 pub use proxy::Ports as IngressPorts;
+pub use route_watch::RouteWatch;
 
 use listeners::Task;
 use netplan::host::{Host, Link};

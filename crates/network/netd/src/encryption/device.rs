@@ -32,8 +32,12 @@ async fn set_rule(family: &str, is_wanted: bool) -> Result<(), Error> {
     if run("ip", &[family, "rule", "show"], "").await?.contains(&selector) == is_wanted {
         return Ok(());
     }
-    let command =
-        format!("{family} rule {} priority {RULE_PRIORITY} {selector}", if is_wanted { "add" } else { "del" });
+    let command = if is_wanted {
+        // systemd-networkd removes every rule that it does not know, except the kernel's.
+        format!("{family} rule add priority {RULE_PRIORITY} {selector} protocol kernel")
+    } else {
+        format!("{family} rule del priority {RULE_PRIORITY} {selector}")
+    };
     run("ip", &Vec::from_iter(command.split(' ')), "").await.map(drop)
 }
 

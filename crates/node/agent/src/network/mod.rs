@@ -13,6 +13,7 @@ use crate::connection::Up;
 use crate::connection::candidates::learned;
 use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
+use futures::future::OptionFuture;
 use netd::Daemon;
 use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};
@@ -187,6 +188,9 @@ pub(crate) async fn keep(state: &State) {
     let (mut requests, mut worlds) = (state.network_requests.subscribe(), state.worlds.clone());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
     let (mut mtu, mut mtu_changed) = (0, Instant::now());
+    let routes = netd::RouteWatch::start()
+        .inspect_err(|error| tracing::warn!(%error, "cannot watch the routes; removed ones return within 10 s"))
+        .ok();
     loop {
         let has_range = || state.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
         if !has_range() {
@@ -239,6 +243,11 @@ pub(crate) async fn keep(state: &State) {
                 _ = worlds.changed() => break,
                 change = daemon.tunnel_changed() => break daemon.accept_tunnel_change(change),
                 () = daemon.edge_changed() => if daemon.lacks_edge() { break },
+                Some(()) = OptionFuture::from(routes.as_ref().map(netd::RouteWatch::disturbed)) => {
+                    tracing::debug!("the host's routes have changed");
+                    inspect_at = Instant::now();
+                    break;
+                }
                 () = tokio::time::sleep_until(due_at) => break,
             }
         }

@@ -1,0 +1,115 @@
+//! Notices when another program removes the worker's routes, so that they return at once.
+//!
+//! systemd-networkd removes the routes that it does not know whenever it configures a link. The kernel removes them
+//! with a link's address, without a notification; they can be added again when the link's own route returns.
+
+use futures::{FutureExt, Stream, StreamExt};
+use listeners::Task;
+use netlink_packet_core::NetlinkPayload;
+use netplan::host::ROUTE_PROTOCOL;
+use rtnetlink::MulticastGroup;
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
+use rtnetlink::packet_route::rule::RuleAttribute;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// The wait for related changes. It doubles while a program keeps removing the routes.
+const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After this time without a removal, the wait is short again.
+const QUIET: Duration = Duration::from_secs(2);
+
+pub struct RouteWatch {
+    disturbed: Arc<Notify>,
+    _task: Task,
+}
+
+impl RouteWatch {
+    pub fn start() -> std::io::Result<RouteWatch> {
+        use MulticastGroup::{Ipv4Route, Ipv4Rule, Ipv6Route, Ipv6Rule};
+        let (connection, handle, messages) =
+            rtnetlink::new_multicast_connection(&[Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule])?;
+        let disturbed = Arc::new(Notify::new());
+        let reporting = report(messages.map(|(message, _)| needs_repair(&message.payload)), disturbed.clone());
+        let task = Task::spawn(async move {
+            // The connection closes with its last handle.
+            let _handle = handle;
+            tokio::join!(connection, reporting);
+        });
+        Ok(RouteWatch { disturbed, _task: task })
+    }
+
+    /// Returns when routes may be missing.
+    pub async fn disturbed(&self) {
+        self.disturbed.notified().await;
+    }
+}
+
+async fn report(mut changes: impl Stream<Item = bool> + Unpin, disturbed: Arc<Notify>) {
+    let (mut pause, mut reported) = (PAUSE, Instant::now());
+    while let Some(needs_repair) = changes.next().await {
+        if needs_repair {
+            pause = if reported.elapsed() > QUIET { PAUSE } else { PAUSE_MAX.min(pause * 2) };
+            tokio::time::sleep(pause).await;
+            // The repair also covers the changes that arrived meanwhile.
+            while changes.next().now_or_never().flatten().is_some() {}
+            disturbed.notify_one();
+            reported = Instant::now();
+        }
+    }
+}
+
+fn needs_repair(payload: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
+    match payload {
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRoute(route)) => is_own(route),
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) => is_of_a_link(route),
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRule(rule)) => {
+            rule.attributes.contains(&RuleAttribute::Table(mesh::PORT.into()))
+        }
+        // Notifications were lost.
+        NetlinkPayload::Overrun(_) => true,
+        _ => false,
+    }
+}
+
+fn is_own(route: &RouteMessage) -> bool {
+    u8::from(route.header.protocol).to_string() == ROUTE_PROTOCOL
+        || route.attributes.contains(&RouteAttribute::Table(mesh::PORT.into()))
+}
+
+/// The route to the network of an interface. Every container's interface also has a link-local one, which does not count.
+fn is_of_a_link(route: &RouteMessage) -> bool {
+    let is_link_local = |attribute: &RouteAttribute| matches!(attribute, RouteAttribute::Destination(RouteAddress::Inet6(address)) if address.is_unicast_link_local());
+    route.header.table == RouteHeader::RT_TABLE_MAIN
+        && matches!(route.header.protocol, RouteProtocol::Kernel | RouteProtocol::Dhcp | RouteProtocol::Ra)
+        && !route.attributes.iter().any(is_link_local)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use RouteNetlinkMessage::{DelRoute, NewRoute};
+
+    fn route(protocol: u8, destination: &str) -> RouteMessage {
+        let mut route = RouteMessage::default();
+        (route.header.table, route.header.protocol) = (RouteHeader::RT_TABLE_MAIN, protocol.into());
+        route.attributes.push(RouteAttribute::Destination(destination.parse::<std::net::IpAddr>().unwrap().into()));
+        route
+    }
+
+    #[test]
+    fn the_loss_of_an_own_route_and_the_return_of_a_link_need_a_repair() {
+        let (own, kernel, bgp) = (98, 2, 186);
+        for (message, expected) in [
+            (DelRoute(route(own, "10.224.1.0")), true),
+            (NewRoute(route(kernel, "10.0.0.0")), true),
+            (NewRoute(route(own, "10.224.1.0")), false),
+            (DelRoute(route(bgp, "198.51.100.0")), false),
+            (NewRoute(route(kernel, "fe80::")), false),
+        ] {
+            assert_eq!(needs_repair(&NetlinkPayload::InnerMessage(message.clone())), expected, "{message:?}");
+        }
+    }
+}
