@@ -16,11 +16,34 @@ const OLD_COMMENT: &str = "balsa pod network";
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Chain {
-    family: String,
-    table: String,
-    name: String,
+    pub(crate) family: String,
+    pub(crate) table: String,
+    pub(crate) name: String,
     hook: String,
     policy: String,
+}
+
+impl Chain {
+    /// Whether the chain sees the IP packets of this hook.
+    pub(crate) fn filters(&self, hook: &str) -> bool {
+        self.hook == hook && ["ip", "ip6", "inet"].contains(&self.family.as_str())
+    }
+
+    /// Whether a worker or a master has created the chain.
+    pub(crate) fn is_balsas(&self) -> bool {
+        self.table == TABLE || self.table == "balsa_vip"
+    }
+}
+
+/// The family and the program of each filter table of legacy iptables, which `nft` does not list.
+pub(crate) fn legacy_programs() -> Vec<(&'static str, &'static str)> {
+    let mut programs = vec![("ip", "iptables-legacy"), ("ip6", "ip6tables-legacy")];
+    programs.retain(|(family, program)| {
+        let loaded =
+            std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names")).unwrap_or_default();
+        loaded.lines().any(|table| table == "filter") && exists(program)
+    });
+    programs
 }
 
 #[derive(Deserialize)]
@@ -55,8 +78,7 @@ pub(crate) fn has_all<'a>(present: &BTreeSet<(&str, &str)>, mut planned: impl It
 /// worker's own rules mark the connections of Services (`is_marking`).
 pub(crate) async fn open_forwarding(chains: &[Chain], is_marking: bool) -> Vec<Error> {
     let mut results = Vec::new();
-    let is_filter = |chain: &&Chain| chain.hook == "forward" && ["ip", "ip6", "inet"].contains(&chain.family.as_str());
-    for chain in chains.iter().filter(is_filter).filter(|chain| chain.policy == "drop") {
+    for chain in chains.iter().filter(|chain| chain.filters("forward") && chain.policy == "drop") {
         // iptables rejects a table of its own that holds a rule it cannot translate.
         let program = if chain.family == "ip6" { "ip6tables-nft" } else { "iptables-nft" };
         results.push(match (chain.table.as_str(), chain.name.as_str()) {
@@ -66,11 +88,8 @@ pub(crate) async fn open_forwarding(chains: &[Chain], is_marking: bool) -> Vec<E
             _ => open_nftables(chain, is_marking).await,
         });
     }
-    for (program, tables) in [("iptables-legacy", "ip_tables_names"), ("ip6tables-legacy", "ip6_tables_names")] {
-        let loaded = std::fs::read_to_string(format!("/proc/thread-self/net/{tables}")).unwrap_or_default();
-        if loaded.lines().any(|table| table == "filter") && exists(program) {
-            results.push(open_iptables(program, is_marking).await);
-        }
+    for (_, program) in legacy_programs() {
+        results.push(open_iptables(program, is_marking).await);
     }
     results.into_iter().filter_map(Result::err).collect()
 }

@@ -13,6 +13,7 @@ pub mod encryption;
 mod firewall;
 mod health;
 mod host;
+pub mod input;
 pub mod mtu;
 pub mod neighbour;
 pub mod resolv;
@@ -99,6 +100,7 @@ pub struct Daemon {
     encryption: encryption::Encryption,
     /// As `HOST:PORT`.
     masters: Vec<String>,
+    blocked_dns: Option<input::Blocked>,
 }
 
 impl Daemon {
@@ -125,6 +127,7 @@ impl Daemon {
             open_ports: BTreeSet::new(),
             encryption: encryption::Encryption::new(report),
             masters: Vec::new(),
+            blocked_dns: None,
         }
     }
 
@@ -200,7 +203,23 @@ impl Daemon {
                     self.rules_are_stale = true;
                 }
                 self.problems.extend(firewall::open_forwarding(&chains, !self.rules_are_stale).await);
+                self.check_dns(&chains).await;
             }
+            Err(error) => self.problems.push(error),
+        }
+    }
+
+    /// The pods' queries that the host's firewall dropped at the last inspection.
+    pub fn blocked_dns(&self) -> Option<&input::Blocked> {
+        self.blocked_dns.as_ref()
+    }
+
+    async fn check_dns(&mut self, chains: &[firewall::Chain]) {
+        let is_ipv6 = self.host.dns.is_some_and(|dns| dns.is_ipv6());
+        let subnet = self.host.pod_cidrs.iter().find(|subnet| subnet.addr().is_ipv6() == is_ipv6);
+        let queries = input::Connection::to_dns(subnet.map(|subnet| cni::gateway(*subnet)), is_ipv6);
+        match input::Firewall::of(chains).await {
+            Ok(firewall) => self.blocked_dns = firewall.check(&queries),
             Err(error) => self.problems.push(error),
         }
     }

@@ -44,3 +44,5 @@ pub const TUNNEL_PORT: u16 = 8472;
 /// The port that the DNS server listens on. Port 53 of the DNS address is translated to it, which leaves port 53 free
 /// for programs on the node.
 pub const DNS_PORT: u16 = 10_053;
+/// The condition that a Node has while the host's firewall drops its pods' DNS queries.
+pub const DNS_BLOCKED: &str = "FirewallBlocksDNS";

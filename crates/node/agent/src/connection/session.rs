@@ -135,6 +135,7 @@ async fn hold(
     let mut fitness = shared.node.fitness.subscribe();
     let mut pressure = shared.node.pressure.subscribe();
     let mut proxy_ports = shared.network.proxy_ports.subscribe();
+    let mut blocked_dns = shared.network.blocked_dns.subscribe();
     let mut settled = shared.connection.settled_epoch.subscribe();
     // An earlier session can have ended before its report was stored.
     if *settled.borrow() > 0 {
@@ -195,6 +196,9 @@ async fn hold(
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = fitness.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = blocked_dns.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = proxy_ports.changed() => {

@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub(crate) network_requests: watch::Sender<u64>,
     pub(crate) network_applied: watch::Sender<Applied>,
     pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
+    /// Says why pods cannot resolve names, and how to allow that.
+    pub(crate) blocked_dns: watch::Sender<Option<String>>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
@@ -58,6 +60,7 @@ impl State {
             network_requests: watch::Sender::new(0),
             network_applied: watch::Sender::default(),
             proxy_ports: watch::Sender::default(),
+            blocked_dns: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
             tunnel: options
@@ -177,6 +180,20 @@ async fn set_mtu(state: &State, mtu: u32) -> Result<(), netd::Error> {
     netd::mtu::set(mtu, &namespaces, &ports).await
 }
 
+fn report_blocked_dns(state: &State, blocked: Option<&netd::input::Blocked>) {
+    let message = blocked.map(|blocked| {
+        format!("The host's firewall drops {}, so pods cannot resolve names. {}", blocked.connections, blocked.remedy)
+    });
+    if *state.blocked_dns.borrow() == message {
+        return;
+    }
+    if let Some(why) = &message {
+        tracing::warn!(why, "the host's firewall blocks the cluster's DNS server");
+        state.events.about_node(Event::warning(netplan::DNS_BLOCKED, why));
+    }
+    state.blocked_dns.send_replace(message);
+}
+
 /// Runs as long as the worker does.
 pub(crate) async fn keep(state: &State) {
     let Some((options, tunnel)) = state.options.network.clone().zip(state.tunnel.clone()) else {
@@ -200,6 +217,7 @@ pub(crate) async fn keep(state: &State) {
         let mut is_inspecting = Instant::now() >= inspect_at;
         if is_inspecting {
             daemon.inspect().await;
+            report_blocked_dns(state, daemon.blocked_dns());
             problems.forget_solved();
             inspect_at = Instant::now() + INSPECT_EVERY;
         }

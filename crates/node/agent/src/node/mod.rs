@@ -1,5 +1,6 @@
 //! The Node object this worker reports: labels, capacity, addresses, conditions.
 
+mod conditions;
 pub(crate) mod devices;
 pub mod fitness;
 pub(crate) mod health;
@@ -10,12 +11,11 @@ use crate::assigned::Pods;
 use crate::connection::events::Events;
 use crate::images;
 use crate::{Base, Options, Worlds};
+use objects::Value;
 use objects::features::Feature;
 use objects::needs::amounts;
 use objects::selector::Labels;
-use objects::{Timestamp, Value};
 use parking_lot::Mutex;
-use podlife::pressure::Resource;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -35,6 +35,7 @@ pub(crate) struct State {
     events: Events,
     images: Arc<images::State>,
     proxy_ports: watch::Receiver<BTreeSet<u16>>,
+    blocked_dns: watch::Receiver<Option<String>>,
     feed: Arc<Mutex<crate::network::feed::Feed>>,
     /// The port of the monitoring pages, once it is open.
     pub(crate) metrics_port: OnceLock<u16>,
@@ -64,8 +65,7 @@ impl State {
         Base { options, pods, worlds }: Base,
         events: Events,
         images: Arc<images::State>,
-        proxy_ports: watch::Receiver<BTreeSet<u16>>,
-        feed: Arc<Mutex<crate::network::feed::Feed>>,
+        network: &crate::network::State,
     ) -> State {
         State {
             labels: Mutex::default(),
@@ -78,8 +78,9 @@ impl State {
             metrics_port: OnceLock::new(),
             events,
             images,
-            proxy_ports,
-            feed,
+            proxy_ports: network.proxy_ports.subscribe(),
+            blocked_dns: network.blocked_dns.subscribe(),
+            feed: network.feed.clone(),
             options,
             pods,
             worlds,
@@ -340,41 +341,7 @@ pub(crate) fn for_admission(state: &State) -> podlife::Node {
 /// The status with its conditions as of now.
 pub(crate) fn status(state: &State) -> Value {
     let options = &state.options.node;
-    let now: Timestamp = state.options.now();
     let machine = &options.machine;
-    let unhealthy = state.health.borrow().clone();
-    let condition = |ty: &str, status: bool, reason: &str, message: &str| {
-        json!({"type": ty, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
-            "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
-    };
-    let fitness = state.fitness.borrow().clone();
-    let ready = match &unhealthy {
-        _ if state.shutdown.borrow().is_some() => condition("Ready", false, "KubeletNotReady", "node is shutting down"),
-        _ if let Some(fault) = &fitness.fault => condition("Ready", false, "KubeletNotReady", fault),
-        Some(outage) if !outage.is_tolerated(now) => condition("Ready", false, "KubeletNotReady", &outage.message()),
-        _ => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
-    };
-    let memory = match state.pressure.borrow().contains(&Resource::Memory) {
-        true => condition(
-            "MemoryPressure",
-            true,
-            "KubeletHasInsufficientMemory",
-            "worker has insufficient memory available",
-        ),
-        false => {
-            condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
-        }
-    };
-    let disk = match fitness.is_full
-        || state.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes))
-    {
-        true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
-        false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
-    };
-    let pids = match state.pressure.borrow().contains(&Resource::Pids) {
-        true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
-        false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
-    };
     let internal = state.addresses().into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
     addresses.push(json!({"type": "Hostname", "address": options.name}));
@@ -386,12 +353,7 @@ pub(crate) fn status(state: &State) -> Value {
         },
         "allocatable": allocatable(options),
         "addresses": addresses,
-        "conditions": [
-            memory,
-            disk,
-            pids,
-            ready,
-        ],
+        "conditions": conditions::all(state),
         "nodeInfo": {
             "architecture": arch(), "operatingSystem": "linux",
             "kernelVersion": machine.kernel_version,
@@ -401,18 +363,6 @@ pub(crate) fn status(state: &State) -> Value {
             "bootID": machine.boot_id,
         },
     });
-    if let (Some(outage), Some(conditions)) = (&unhealthy, status["conditions"].as_array_mut()) {
-        // kubectl users expect Ready to be the last condition.
-        conditions
-            .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message()));
-    }
-    let ports = state.proxy_ports.borrow().clone();
-    if !ports.is_empty()
-        && let Some(conditions) = status["conditions"].as_array_mut()
-    {
-        let message = edge_config::ports::message(&ports);
-        conditions.insert(0, condition(edge_config::ports::CONDITION, false, "ProxyListening", &message));
-    }
     if state.options.host.kubelet_dir.is_some() {
         let bytes = disks::Store::in_data_dir(&state.options.dir).capacity();
         status["capacity"][objects::volumes::SIZED_RESOURCE] = format!("{}Mi", bytes >> 20).into();

@@ -1,0 +1,58 @@
+//! The conditions in the status of the Node.
+
+use super::State;
+use objects::kinds::node::RUNTIME_UNAVAILABLE;
+use objects::{Timestamp, Value};
+use podlife::pressure::Resource;
+use serde_json::json;
+
+/// kubectl users expect Ready to be the last one.
+pub(super) fn all(state: &State) -> Vec<Value> {
+    let now = state.options.now();
+    let mut conditions = Vec::new();
+    let mut add = |ty: &str, status: bool, reason: &str, message: &str| {
+        conditions.push(json!({"type": ty, "status": if status { "True" } else { "False" }, "reason": reason,
+            "message": message, "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()}));
+    };
+    let ports = state.proxy_ports.borrow().clone();
+    if !ports.is_empty() {
+        add(edge_config::ports::CONDITION, false, "ProxyListening", &edge_config::ports::message(&ports));
+    }
+    if let Some(message) = &*state.blocked_dns.borrow() {
+        add(netplan::DNS_BLOCKED, true, "PortClosed", message);
+    }
+    if let Some(outage) = &*state.health.borrow() {
+        add(RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message());
+    }
+    let short = state.pressure.borrow().clone();
+    if short.contains(&Resource::Memory) {
+        add("MemoryPressure", true, "KubeletHasInsufficientMemory", "worker has insufficient memory available");
+    } else {
+        add("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available");
+    }
+    if state.fitness.borrow().is_full || short.contains(&Resource::Disk) || short.contains(&Resource::Inodes) {
+        add("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure");
+    } else {
+        add("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure");
+    }
+    if short.contains(&Resource::Pids) {
+        add("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available");
+    } else {
+        add("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available");
+    }
+    match why_not_ready(state, now) {
+        Some(why) => add("Ready", false, "KubeletNotReady", &why),
+        None => add("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
+    }
+    conditions
+}
+
+fn why_not_ready(state: &State, now: Timestamp) -> Option<String> {
+    if state.shutdown.borrow().is_some() {
+        return Some("node is shutting down".into());
+    }
+    if let Some(fault) = &state.fitness.borrow().fault {
+        return Some(fault.clone());
+    }
+    state.health.borrow().as_ref().filter(|outage| !outage.is_tolerated(now)).map(|outage| outage.message())
+}
