@@ -1,10 +1,11 @@
 //! The pod network on real hosts: routes, host ports, foreign firewall rules and VXLAN.
 
-use super::lab::{Family, Lab, WEB, cluster_ips, node_ports};
+use super::lab::{Family, Lab, WEB, cluster_ips, has_condition, node_ports};
 use super::probe::{PATIENCE, Probe, check, check_now, check_within, eventually, round};
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
+use testkit::binary;
 
 /// A worker inspects its host every ten seconds. The rest is for a loaded machine.
 const REPAIR: Duration = Duration::from_secs(10 + 4);
@@ -116,6 +117,33 @@ pub(super) fn forward_policy_drop(lab: &Lab) {
         .map(|(worker, table, _)| lab.shell(worker, &format!("nft list table {table}; nft delete table {table}")));
     repaired.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     assert!(listings.iter().all(|listing| listing.contains("policy drop")), "the policy was changed: {listings:?}");
+}
+
+/// The firewall allows what a provider's does, and the masters' responses.
+pub(super) fn the_doctors_advice_opens_dns(lab: &Lab) {
+    let rules = "type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept; \
+        meta l4proto ipv6-icmp accept; tcp dport { 22, 80, 443 } accept;";
+    lab.shell("worker-1", &format!("nft 'add table inet host; add chain inet host input {{ {rules} }}'"));
+    let resolves = || {
+        lab.exec("client-1", "timeout 2 nslookup -type=a kubernetes.default.svc.cluster.local >/dev/null; echo $?")
+            .trim()
+            == "0"
+    };
+    let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        lab.wait_for("node", "worker-1", "the condition", |node| has_condition(node, "FirewallBlocksDNS", "True"));
+        assert!(!resolves());
+        let config = lab.cluster.dir.join("nodes/worker-1/config.yaml");
+        let report =
+            lab.shell("worker-1", &format!("{} doctor --config {} || true", binary().display(), config.display()));
+        let advice = report.lines().find(|line| line.contains("nft insert")).and_then(|line| line.split_once("Run: "));
+        let commands = advice.unwrap_or_else(|| panic!("{report}")).1;
+        assert!(commands.split("; ").all(|command| command.contains(" iifname balsa0 ")), "{commands}");
+        lab.shell("worker-1", commands);
+        assert!(resolves());
+        lab.wait_for("node", "worker-1", "no condition", |node| !has_condition(node, "FirewallBlocksDNS", "True"));
+    }));
+    lab.shell("worker-1", "nft delete table inet host");
+    checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
 /// systemd-networkd removes them whenever it configures a link. The periodic repair would need 40 s for five rounds.

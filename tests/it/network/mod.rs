@@ -81,6 +81,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
 /// These wait for a periodic repair, a renewal or a restart, each alone in the cluster, so they are in the long tier.
 const RECOVERIES: &[&[Scenario]] = &[
     scenarios![hosts::forward_policy_drop],
+    scenarios![hosts::the_doctors_advice_opens_dns],
     scenarios![hosts::removed_routes_return_at_once],
     scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],

@@ -1,17 +1,15 @@
 //! `balsa kubeconfig`: a fresh certificate for an administrator or a reader, in a kubeconfig that names every master.
 
-use anyhow::{Context, Result, bail};
-use authz::Role;
+use anyhow::{Context, Result};
 use cli_support::connection::{self, Where};
 use cli_support::kubeconfig;
-use client::{Access, Server};
+use client::Access;
 use member::config::MasterConfig;
-use member::files::DataDir;
 use pki::Credential;
 use protos::cluster as pb;
 use protos::cluster::certificate_authority_client::CertificateAuthorityClient;
 use runtime::files::{Owned, replace_as};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// What a kubeconfig calls the address that stands for all masters.
 const ALL: &str = "balsa";
@@ -37,7 +35,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     let access = match &args.config {
-        Some(config) => of_master(config)?,
+        Some(config) => member::own_access(&MasterConfig::load(config)?)?,
         None => args.at.access()?,
     };
     let (key, csr) = pki::signing_request(&args.name, &[])?;
@@ -65,25 +63,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// As the master of this machine.
-fn of_master(config: &Path) -> Result<Access> {
-    let config = MasterConfig::load(config)?;
-    let dir = DataDir(config.data_dir.clone());
-    if dir.identity_of(Role::Master, &config.name)?.is_none() {
-        bail!("{} contains no master data; run this command on a master's host", dir.0.display());
-    }
-    let Credential { certificate, key } = dir.credential(Role::Master.name())?;
-    let mut addresses = vec![config.server(), config.api_addr()];
-    addresses.dedup();
-    let servers = addresses.into_iter().map(|address| Server { name: address.clone(), address });
-    Ok(Access {
-        ca: dir.ca()?,
-        identity: Some(client::Identity { certificate, key }),
-        servers: servers.collect(),
-        namespace: None,
-    })
 }
 
 /// A name and an address each: what stands for all masters first, where there is such a thing, and every master, the

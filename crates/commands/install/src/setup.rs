@@ -243,6 +243,11 @@ fn print_starts(first: &Draft, worker: Option<&Draft>) {
         println!("\nThis host is also a worker.");
         worker.print_start();
     }
+    let configs =
+        Vec::from_iter(std::iter::once(first).chain(worker).filter_map(|draft| Config::load(&draft.path).ok()));
+    if let Some(blocked) = crate::doctor::firewall::blocked_at_first(&configs) {
+        println!("\nThe firewall of this host drops {}.\n  {}", blocked.connections, blocked.remedy);
+    }
 }
 
 /// Adds the default port to an address that has none.
@@ -317,7 +322,8 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
     };
     let cluster = cli_support::multi_thread("join", 1)?.block_on(asked).with_context(|| {
         format!(
-            "cannot join through {server} (nothing was changed); check the token, and that a master is running there"
+            "cannot join through {server} (nothing was changed); check the token, that a master is running there, and \
+             that its firewall accepts this host"
         )
     })?;
     drop(progress);

@@ -13,6 +13,7 @@ pub mod files;
 mod host;
 pub mod image_source;
 pub mod join;
+mod own_access;
 #[cfg(test)]
 mod reference;
 pub mod renewal;
@@ -23,3 +24,4 @@ pub mod worker;
 
 pub use agent::fitness;
 pub use host::{auto_runtime, feature_level};
+pub use own_access::own_access;

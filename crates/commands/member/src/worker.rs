@@ -19,6 +19,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+/// The default of `metricsPort`.
+pub const KUBELET_PORT: u16 = 10_250;
 const ENDING_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub fn run(path: &Path) -> Result<()> {
@@ -257,7 +259,6 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
 
 /// `None` if the port is disabled, or the worker's address is a host name.
 fn metrics_port(config: &WorkerConfig) -> Result<Option<agent::MetricsPort>> {
-    const KUBELET_PORT: u16 = 10_250;
     let (Ok(ip), port @ 1..) = (config.address.parse(), config.metrics_port.unwrap_or(KUBELET_PORT)) else {
         return Ok(None);
     };

@@ -22,7 +22,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             findings.push(sync(master));
             findings.extend(vip(master));
             findings.extend(super::network::of_master(master));
-            findings.push(firewall::check(&own.map(|(_, port)| ("tcp", port))));
+            findings.push(firewall::check(&firewall::of_master(master, &firewall::Peers::of(master))));
             findings.extend(master.join.iter().flat_map(|join| server(&join.server, config)));
         }
         Config::Worker(worker) => {
@@ -43,12 +43,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
                 findings.extend(super::network::of_worker(worker));
                 findings.extend(swap(&read("/proc/swaps"), &read("/proc/sys/kernel/osrelease"), worker.pod_swap));
             }
-            findings.push(firewall::check(
-                &own()
-                    .map(|(_, port)| ("tcp", port))
-                    .chain([("udp", netplan::TUNNEL_PORT), ("udp", netplan::DNS_PORT), ("tcp", netplan::DNS_PORT)])
-                    .collect::<Vec<_>>(),
-            ));
+            findings.push(firewall::check(&firewall::of_worker(worker, &firewall::tunnels())));
             findings.extend(worker.masters.iter().flat_map(|master| server(master, config)));
         }
     }
@@ -380,7 +375,7 @@ fn kernel() -> Finding {
         _ if Path::new("/sys/module").join(name).exists() || available.contains(&format!("/{name}.ko")) => true,
         "overlay" => read("/proc/filesystems").contains("overlay"),
         "br_netfilter" | "bridge" => Path::new("/proc/sys/net/bridge").exists(),
-        "nf_tables" => firewall::ruleset().is_ok(),
+        "nf_tables" => firewall::read().is_ok(),
         "veth" => read("/proc/kallsyms").contains(" veth_"),
         "sch_ingress" => read("/proc/kallsyms").contains(" ingress_init"),
         "cls_bpf" => read("/proc/kallsyms").contains(" cls_bpf_"),

@@ -1,81 +1,128 @@
-//! Looks for ports that an nftables ruleset does not accept. Rules are matched by port only, not by address or order.
+//! Checks that the host's firewall accepts the connections that a member needs, from the hosts that make them.
 
 use super::{Finding, Level};
-use anyhow::{Result, bail};
-use serde_json::Value;
+use crate::Config;
+use cli_support::connection;
+use member::config::{MasterConfig, WorkerConfig, host_of};
+use netd::input::{Blocked, Connection, Firewall, Source};
+use std::net::IpAddr;
 
-pub(super) fn ruleset() -> Result<Value> {
-    let output = std::process::Command::new("nft").args(["--json", "list", "ruleset"]).output()?;
-    if !output.status.success() {
-        bail!("{}", String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default());
-    }
-    Ok(serde_json::from_slice(&output.stdout)?)
+const CHECK: &str = "firewall";
+
+pub(super) fn read() -> anyhow::Result<Firewall> {
+    Ok(cli_support::multi_thread("doctor", 1)?.block_on(Firewall::read())?)
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn includes(ports: &Value, port: u16) -> bool {
-    let range = ports["range"][0].as_u64().zip(ports["range"][1].as_u64());
-    *ports == port
-        || range.is_some_and(|(first, last)| (first..=last).contains(&port.into()))
-        || items(&ports["set"]).any(|one| includes(one, port))
-}
-
-/// The input chains that drop this port or drop by default, in a table that has no accept rule for this port.
-fn blockers(ruleset: &Value, protocol: &str, port: u16) -> Vec<String> {
-    let all = |kind: &'static str| items(&ruleset["nftables"]).filter_map(move |entry| entry.get(kind));
-    let is_blocker = |chain: &&Value| {
-        let rules = || all("rule").filter(|rule| rule["family"] == chain["family"] && rule["table"] == chain["table"]);
-        let has = |rule: &Value, key: &str| items(&rule["expr"]).any(|one| one.get(key).is_some());
-        let drops_all =
-            |rule: &Value| !has(rule, "match") && !has(rule, "xt") && (has(rule, "drop") || has(rule, "reject"));
-        let names_port = |one: &Value| {
-            let (left, right) = (&one["match"]["left"]["payload"], &one["match"]["right"]);
-            left["field"] == "dport"
-                && (left["protocol"] == protocol || left["protocol"] == "th")
-                && includes(right, port)
-        };
-        let drops_port =
-            |rule: &Value| (has(rule, "drop") || has(rule, "reject")) && items(&rule["expr"]).any(names_port);
-        let drops = |rule: &Value| rule["chain"] == chain["name"] && (drops_all(rule) || drops_port(rule));
-        chain["hook"] == "input"
-            && (chain["policy"] == "drop" || rules().any(drops))
-            && !rules().any(|rule| has(rule, "accept") && items(&rule["expr"]).any(names_port))
-    };
-    let name = |chain: &Value| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default()).join(" ");
-    all("chain").filter(is_blocker).map(name).collect()
-}
-
-pub(super) fn check(ports: &[(&str, u16)]) -> Finding {
-    let ruleset = match ruleset() {
-        Ok(ruleset) => ruleset,
+pub(super) fn check(connections: &[Connection]) -> Finding {
+    match read().map(|firewall| firewall.check(connections)) {
+        Ok(None) => Finding::ok(CHECK, "no input chain blocks this member's ports"),
+        Ok(Some(Blocked { connections, remedy })) => {
+            Finding::new(Level::Warning, CHECK, format!("the firewall drops {connections}"), remedy)
+        }
         Err(error) => {
             let message = format!("cannot read the rules: {error:#}");
-            return Finding::new(
-                Level::Warning,
-                "firewall",
-                message,
-                "Install nftables, and run this command as root.",
-            );
+            Finding::new(Level::Warning, CHECK, message, "Install nftables, and run this command as root.")
         }
-    };
-    let (mut closed, mut commands) = (Vec::new(), Vec::new());
-    for (protocol, port) in ports {
-        let chains = blockers(&ruleset, protocol, *port);
-        closed.extend((!chains.is_empty()).then(|| format!("{protocol}/{port}")));
-        commands.extend(chains.iter().map(|chain| format!("nft insert rule {chain} {protocol} dport {port} accept")));
     }
-    if closed.is_empty() {
-        return Finding::ok("firewall", "no input chain blocks this member's ports");
+}
+
+/// The connections that are dropped before these members have started. A firewall that cannot be read is not reported.
+pub(crate) fn blocked_at_first(configs: &[Config]) -> Option<Blocked> {
+    let needed = configs.iter().flat_map(|config| match config {
+        Config::Master(master) => of_master(master, &Peers::of_join(master)),
+        Config::Worker(worker) => of_worker(worker, &[]),
+    });
+    read().ok()?.check(&Vec::from_iter(needed))
+}
+
+/// A connection from anywhere to a member with this address.
+pub(super) fn open(address: &str, protocol: &'static str, port: u16) -> Connection {
+    Connection { source: Source::Anywhere, protocol, port, is_ipv6: address.contains(':') }
+}
+
+fn from_host(address: IpAddr, protocol: &'static str, port: u16) -> Connection {
+    Connection { source: Source::Host(address), protocol, port, is_ipv6: address.is_ipv6() }
+}
+
+/// An address in the subnet of this host's pods, once a worker has run.
+fn local_pods(is_ipv6: bool) -> Source {
+    let interfaces = crate::host::interfaces().unwrap_or_default();
+    let mut of_bridge = interfaces.iter().filter(|one| one.name == netplan::BRIDGE).map(|one| one.address.addr());
+    Source::Pods(of_bridge.find(|address| address.is_ipv6() == is_ipv6))
+}
+
+/// The other hosts that connect to a master.
+#[derive(Default)]
+pub(super) struct Peers {
+    masters: Vec<IpAddr>,
+    workers: Vec<IpAddr>,
+}
+
+impl Peers {
+    fn of_join(master: &MasterConfig) -> Peers {
+        let masters = master.join.iter().filter_map(|join| host_of(&join.server).parse().ok());
+        // No connection comes from the VIP.
+        let masters = masters.filter(|address| master.vip.as_ref().is_none_or(|vip| vip.address != *address));
+        Peers { masters: masters.collect(), workers: Vec::new() }
     }
-    Finding::new(
-        Level::Warning,
-        "firewall",
-        format!("no rule accepts {}", closed.join(", ")),
-        format!("Run: {}", commands.join("; ")),
-    )
+
+    /// Asks the cluster. If no master responds, only the configuration names other hosts.
+    pub(super) fn of(master: &MasterConfig) -> Peers {
+        let Ok(access) = member::own_access(master) else { return Peers::of_join(master) };
+        // A master whose Raft port is closed does not learn the membership.
+        let servers = std::iter::once(access.clone()).chain(master.join.iter().map(|join| access.at(&join.server)));
+        let mut statuses = servers.filter_map(|server| Some((connection::cluster_status(&server).ok()?, server)));
+        let Some((status, server)) = statuses.find(|(status, _)| !status.members.is_empty()) else {
+            return Peers::of_join(master);
+        };
+        let nodes = connection::nodes(&server).unwrap_or_default();
+        Peers {
+            masters: status.members.iter().filter_map(|member| host_of(&member.peer_addr).parse().ok()).collect(),
+            workers: nodes
+                .values()
+                .flat_map(|node| objects::kinds::node::internal_addresses(node).into_iter().take(1))
+                .collect(),
+        }
+    }
+}
+
+pub(super) fn of_master(master: &MasterConfig, peers: &Peers) -> Vec<Connection> {
+    let is_other = |address: &&IpAddr| address.to_string() != master.address;
+    let to_api = peers
+        .masters
+        .iter()
+        .chain(&peers.workers)
+        .filter(is_other)
+        .map(|address| from_host(*address, "tcp", master.api_port));
+    let to_raft = peers.masters.iter().filter(is_other).map(|address| from_host(*address, "tcp", master.peer_port));
+    to_api.chain(to_raft).collect()
+}
+
+/// `tunnels` has the other ends of this worker's VXLAN device.
+pub(super) fn of_worker(worker: &WorkerConfig, tunnels: &[IpAddr]) -> Vec<Connection> {
+    let is_ipv6 = worker.address.contains(':');
+    let from_pods = |protocol, port| Connection { source: local_pods(is_ipv6), protocol, port, is_ipv6 };
+    let ingress = [worker.ingress.http_port, worker.ingress.https_port];
+    let mut needed = Vec::from_iter(ingress.map(|port| open(&worker.address, "tcp", port)));
+    if worker.runtime != "process" {
+        needed.extend(["udp", "tcp"].map(|protocol| from_pods(protocol, netplan::DNS_PORT)));
+        needed.push(from_pods("tcp", worker.metrics_port.unwrap_or(member::worker::KUBELET_PORT)));
+        // Pods reach the API of a master on their own host without leaving it.
+        let own_masters = worker.masters.iter().filter(|master| host_of(master) == worker.address);
+        needed.extend(
+            own_masters.filter_map(|master| master.rsplit_once(':')?.1.parse().ok()).map(|port| from_pods("tcp", port)),
+        );
+        needed.extend(tunnels.iter().map(|address| from_host(*address, "udp", netplan::TUNNEL_PORT)));
+    }
+    needed.retain(|connection| connection.port != 0);
+    needed
+}
+
+/// The workers that this one reaches through VXLAN. Without the device, there are none.
+pub(super) fn tunnels() -> Vec<IpAddr> {
+    let listed = std::process::Command::new("bridge").args(["fdb", "show", "dev", netplan::TUNNEL]).output();
+    let text = listed.map(|listed| String::from_utf8_lossy(&listed.stdout).into_owned()).unwrap_or_default();
+    text.lines().filter_map(|line| line.split(' ').skip_while(|word| *word != "dst").nth(1)?.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -83,21 +130,31 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    #[test]
-    fn a_port_without_an_accept_rule_is_blocked_by_a_dropping_chain() {
-        let ruleset = |policy: &str, last: Value| {
-            let rule = |expr: Value| json!({"rule": {"family": "inet", "table": "t", "chain": "in", "expr": expr}});
-            let ports = json!({"left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": {"set": [22, {"range": [80, 90]}]}});
-            let chain =
-                json!({"chain": {"family": "inet", "table": "t", "name": "in", "hook": "input", "policy": policy}});
-            json!({"nftables": [chain, rule(json!([{"match": ports}, {"accept": null}])), rule(json!([last]))]})
+    fn shown(connections: Vec<Connection>) -> String {
+        let show = |one: &Connection| match one.source {
+            Source::Anywhere => format!("*:{}", one.port),
+            Source::Pods(_) => format!("pods:{}", one.port),
+            Source::Host(address) => format!("{address}:{}", one.port),
         };
-        for closed in [ruleset("drop", json!({"counter": null})), ruleset("accept", json!({"reject": null}))] {
-            let n = [("tcp", 22), ("tcp", 85), ("udp", 22), ("tcp", 6443)]
-                .map(|(protocol, port)| blockers(&closed, protocol, port).len());
-            assert_eq!(n, [0, 0, 1, 1]);
-            assert_eq!(blockers(&closed, "tcp", 6443), ["inet t in"]);
-        }
-        assert!(blockers(&ruleset("accept", json!({"counter": null})), "tcp", 6443).is_empty());
+        Vec::from_iter(connections.iter().map(show)).join(" ")
+    }
+
+    #[test]
+    fn a_masters_ports_are_needed_only_from_other_members() {
+        let master = serde_json::from_value(json!({"name": "", "dataDir": "/d", "address": "10.0.0.1"})).unwrap();
+        let [own, other, worker] = [1, 2, 11].map(|host| IpAddr::from([10, 0, 0, host]));
+        assert_eq!(shown(of_master(&master, &Peers { masters: vec![own], workers: vec![own] })), "");
+        let peers = Peers { masters: vec![own, other], workers: vec![worker] };
+        assert_eq!(shown(of_master(&master, &peers)), "10.0.0.2:6443 10.0.0.11:6443 10.0.0.2:6444");
+    }
+
+    #[test]
+    fn only_a_workers_ingress_is_needed_from_anywhere() {
+        let worker =
+            json!({"name": "", "dataDir": "/d", "address": "10.0.0.1", "masters": ["10.0.0.1:6443", "10.0.0.2:7443"]});
+        assert_eq!(
+            shown(of_worker(&serde_json::from_value(worker).unwrap(), &[[10, 1, 0, 1].into()])),
+            "*:80 *:443 pods:10053 pods:10053 pods:10250 pods:6443 10.1.0.1:8472"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! `balsa doctor`: checks a host, and gives a remedy for each problem. It changes no setting.
 
 mod checks;
-mod firewall;
+pub(crate) mod firewall;
 mod network;
 
 use crate::{CONFIG_DIR, Config};

@@ -92,7 +92,10 @@ pub(super) fn of_worker(worker: &WorkerConfig) -> Vec<Finding> {
         let message = format!("the tunnel process does not respond: {error:#}");
         vec![Finding::new(Level::Warning, CHECK, message, "Start the worker, and run this command as root.")]
     });
-    findings.extend(Some(firewall::check(&[("udp", PORT)])).filter(|finding| finding.level != Level::Ok));
+    findings.extend(
+        Some(firewall::check(&[firewall::open(&worker.address, "udp", PORT)]))
+            .filter(|finding| finding.level != Level::Ok),
+    );
     findings
 }
 
@@ -103,7 +106,8 @@ pub(super) fn of_master(master: &MasterConfig) -> Option<Finding> {
     let list = cli_support::multi_thread("doctor", 1).ok()?.block_on(rest.get("/api/v1/nodes")).ok()??;
     let nodes = list["items"].as_array()?.iter().filter(|node| has_capability(node, CAPABILITY_NETWORK));
     if nodes.clone().any(|node| Registration::read(node).is_some()) {
-        return Some(firewall::check(&[("udp", master.api_port)])).filter(|finding| finding.level != Level::Ok);
+        return Some(firewall::check(&[firewall::open(&master.address, "udp", master.api_port)]))
+            .filter(|finding| finding.level != Level::Ok);
     }
     unencrypted(nodes.flat_map(internal_addresses))
 }
