@@ -41,7 +41,9 @@ pub fn read(path: &Path) -> Result<Access> {
     let Kubeconfig { access, login } = Kubeconfig::read(path, None).with_context(|| match path.exists() {
         true => format!("cannot load kubeconfig {}", path.display()),
         false => {
-            "no kubeconfig found; pass --kubeconfig, set $KUBECONFIG, or pass --dir for a development cluster".into()
+            "no kubeconfig found; pass --kubeconfig, set $KUBECONFIG, or pass --dir for a development cluster. To create \
+             a cluster on this host, run `balsa init --worker`, and then this command, as root"
+                .into()
         }
     })?;
     if access.ca.is_empty() {

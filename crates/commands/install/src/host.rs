@@ -4,6 +4,9 @@ use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use std::net::IpAddr;
 
+/// The starts of the names of bridges for local containers and virtual machines, which other hosts do not reach.
+const LOCAL_BRIDGES: [&str; 5] = ["balsa", "cni", "docker", "podman", "virbr"];
+
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
     pub(crate) name: String,
@@ -46,14 +49,18 @@ pub(crate) fn check_pod_network(networks: &str, address: &str) -> Result<()> {
 }
 
 /// The address at which other hosts reach this one: that on the VIP's network, or else the source address of the route to
-/// them, or else the only candidate.
+/// them, or else the only candidate in IPv4 or, without any, in IPv6.
 pub(crate) fn choose(interfaces: &[Interface], vip: Option<IpAddr>, routed: Option<IpAddr>) -> Result<IpAddr> {
     let on_link = vip.and_then(|vip| link_of(interfaces, vip)).map(|link| link.address.addr());
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
     };
-    let candidates: Vec<IpAddr> = interfaces.iter().map(|one| one.address.addr()).filter(is_usable).collect();
+    let outward = interfaces.iter().filter(|one| !LOCAL_BRIDGES.iter().any(|start| one.name.starts_with(start)));
+    let mut candidates: Vec<IpAddr> = outward.map(|one| one.address.addr()).filter(is_usable).collect();
+    if candidates.iter().any(IpAddr::is_ipv4) {
+        candidates.retain(IpAddr::is_ipv4);
+    }
     let only = (candidates.len() == 1).then(|| candidates[0]);
     on_link.or(routed.filter(|routed| Some(*routed) != vip)).or(only).with_context(|| {
         format!("cannot choose among this host's addresses {candidates:?}; specify one with --address")
@@ -85,5 +92,10 @@ mod tests {
         assert_eq!(of(&leader, "", "192.168.1.5").unwrap(), "192.168.1.5");
         assert_eq!(of(&leader, "", ""), None);
         assert_eq!(of(&["127.0.0.1/8", "fe80::1/64", "10.0.0.1/24"], "", "").unwrap(), "10.0.0.1");
+        assert_eq!(of(&["fd00::1/64", "10.0.0.1/24"], "", "").unwrap(), "10.0.0.1");
+        assert_eq!(of(&["127.0.0.1/8", "fd00::1/64"], "", "").unwrap(), "fd00::1");
+        let with_docker = [("eth0", "10.0.0.1/24"), ("docker0", "172.17.0.1/16")]
+            .map(|(name, address)| Interface { name: name.into(), address: address.parse().unwrap() });
+        assert_eq!(choose(&with_docker, None, None).unwrap().to_string(), "10.0.0.1");
     }
 }
