@@ -6,6 +6,7 @@ extern crate cli_support;
 
 mod arena;
 mod credentials;
+mod help;
 mod image;
 mod kinds;
 mod logs;
@@ -247,6 +248,7 @@ fn public_command() -> clap::Command {
         .version(version::TEXT)
         .about(all.get_about().cloned().unwrap_or_default())
         .max_term_width(80)
+        .help_template(help::template(&all))
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()).cloned())
