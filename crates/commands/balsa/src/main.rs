@@ -295,6 +295,11 @@ fn run() -> u8 {
     // Those that outlive whoever started them keep nothing of his open.
     if std::env::args_os().nth(1).is_some_and(|verb| ["master", "worker", "process-shim"].iter().any(|v| verb == *v)) {
         runtime::inherited::close();
+        #[expect(unsafe_code, reason = "it changes the environment")]
+        // SAFETY: the only other threads are the allocator's, which do not use the environment.
+        unsafe {
+            cli_support::service::take_socket();
+        }
     }
     pki::tls::install_provider();
     panics::install_hook();

@@ -12,5 +12,6 @@ pub mod out_file;
 mod process;
 pub mod progress;
 pub mod rest;
+pub mod service;
 
 pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};

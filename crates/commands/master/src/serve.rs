@@ -10,7 +10,7 @@ use crate::threads::Threads;
 use crate::vip;
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
-use cli_support::{allow_open_files, stop_signal};
+use cli_support::{allow_open_files, service, stop_signal};
 use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Hub, RelayService};
 use faces::{faces, guard};
@@ -46,6 +46,9 @@ pub(crate) const JOINED: &[u8] = b"Mjoined";
 /// its heartbeats is deposed. Where the kernel groups processes by session (`sched_autogroup`), it counts only
 /// within the master's own.
 const NICENESS: i32 = -10;
+
+/// What `systemctl status` shows until the cluster has accepted a new master.
+const JOINING_STATUS: &str = "Waiting to join the cluster";
 
 /// Of a message to what answers callers without a certificate.
 const STRANGERS_BYTES_MAX: usize = 64 << 10;
@@ -193,6 +196,7 @@ async fn serve(
         tracing::error!(directory = %manifests.display(), "manifests: the directory does not exist");
     }
     front::spawn(crate::manifests::keep(manifests, dir.clone(), config.api_addr()));
+    tokio::spawn(report_start(api.front.clone()));
     let failed = tokio::select! {
         signal = stop_signal() => {
             signal?;
@@ -214,6 +218,15 @@ async fn serve(
     end(consensus, api, &threads.raft).await
 }
 
+/// Reports to systemd once the master serves, or has waited a while for its quorum.
+async fn report_start(front: Front) {
+    let mut leadership = front.store.leadership();
+    let has_leader = async { leadership.wait_for(|now| now.leader.is_some()).await.is_ok() };
+    if service::waiting_for_peers("Waiting for a quorum of masters", has_leader).await {
+        service::report_started("Serving");
+    }
+}
+
 /// What a start finds in the data folder.
 struct Start {
     identity: Identity,
@@ -230,7 +243,7 @@ struct Start {
 
 impl Start {
     async fn of(config: &MasterConfig, dir: &DataDir) -> Result<Start> {
-        let identity = identity(config, dir).await?;
+        let identity = service::waiting_for_peers(JOINING_STATUS, identity(config, dir)).await?;
         let given_up = recover::given_up(dir, &identity, &config.key_file())?;
         let ca = dir.ca()?;
         let raft_dir = dir.path(&identity.raft_dir());
@@ -450,7 +463,7 @@ async fn belong(
             taken_in.await
         };
         tokio::select! {
-            joined = joined => joined?,
+            joined = service::waiting_for_peers(JOINING_STATUS, joined) => joined?,
             why = cannot_go_on(node, &mut consensus.superseded, &start.identity, dir) => bail!("{why}"),
         }
         mark_joined(&*start.disk)?;

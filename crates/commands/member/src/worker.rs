@@ -11,6 +11,7 @@ use crate::startup::{Found, Rejection, Site};
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use cli_support::service;
 use objects::Quantity;
 use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External};
 use runtime::guard::{Guard, ProcessGuard};
@@ -21,6 +22,8 @@ use std::sync::Arc;
 
 /// The default of `metricsPort`.
 pub const KUBELET_PORT: u16 = 10_250;
+/// What `systemctl status` shows until the first session.
+const WAITING: &str = "Waiting for a master";
 const ENDING_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub fn run(path: &Path) -> Result<()> {
@@ -297,6 +300,13 @@ fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::K
     Ok(keys)
 }
 
+/// Reports to systemd once a master has registered the Node, or has been awaited for a while.
+async fn report_start(mut session_master: tokio::sync::watch::Receiver<String>) {
+    if service::waiting_for_peers(WAITING, session_master.changed()).await.is_ok() {
+        service::report_started("Running");
+    }
+}
+
 async fn serve(
     config: WorkerConfig,
     dir: DataDir,
@@ -311,7 +321,7 @@ async fn serve(
     let identity = match dir.identity()? {
         Some(identity) => identity,
         None => {
-            let identity = enroll(&config, &dir).await?;
+            let identity = service::waiting_for_peers(WAITING, enroll(&config, &dir)).await?;
             if site.last_cluster().as_ref() != Some(&identity.cluster_id) {
                 agent::caches::forget_epoch(&dir.0).context("removing the epoch of an earlier cluster")?;
             }
@@ -386,6 +396,7 @@ async fn serve(
         let started = image_source::Source::start(&dir, config.registries.as_deref(), session_master.subscribe()).await;
         image_source = Some(Arc::new(started.context("listening on loopback for pulls from the built-in registry")?));
     }
+    tokio::spawn(report_start(session_master.subscribe()));
     let options = agent::Options {
         host: agent::HostOptions {
             checks_fitness: true,

@@ -143,7 +143,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("pebble"), &["pebble"]),
         (Purpose::Test, exists("buildah") && exists("skopeo") && exists("openssl"), &["buildah", "skopeo", "openssl"]),
         (Purpose::Test, exists("faketime") && exists("jq"), &["faketime", "jq"]),
-        (Purpose::Test, exists("systemd-analyze"), &["systemd"]),
+        (Purpose::Test, exists("systemd-analyze") && exists("socat"), &["systemd", "socat"]),
         (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
         (Purpose::Test, exists("chromium"), &["chromium", "fonts-dejavu-core"]),
         // The gRPC example in Python, and the stubs of the one in Go.

@@ -22,7 +22,7 @@ const APT_GET: &str = r#"#!/bin/sh
 for word; do case $word in *.deb) dpkg-deb --fsys-tarfile "$word" | tar -x --keep-directory-symlink -C /;; esac; done
 "#;
 
-/// Stands in for systemd: runs a unit's ExecStart, and stops it as KillMode=process does.
+/// Stands in for systemd: runs a unit's ExecStart until it reports its start, and stops it as KillMode=process does.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 set -e
 verb=$1; shift
@@ -34,8 +34,14 @@ stop() {
 }
 start() {
     if running; then return; fi
+    export NOTIFY_SOCKET="/run/$unit.notify"
+    rm -f "$NOTIFY_SOCKET"
+    timeout 60 socat -u "UNIX-RECVFROM:$NOTIFY_SOCKET" - | grep -qx READY=1 &
+    listener=$!
+    until [ -S "$NOTIFY_SOCKET" ]; do sleep 0.01; done
     $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >>"$HOME/$unit.log" 2>&1 </dev/null &
     echo $! >"/run/$unit.pid"
+    wait $listener
 }
 for unit; do
     case $verb in
