@@ -35,7 +35,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     let access = match &args.config {
-        Some(config) => member::own_access(&MasterConfig::load(config)?)?,
+        Some(config) => member::own_access(&MasterConfig::load(config)?).inspect(cli_support::starting::wait)?,
         None => args.at.access()?,
     };
     let (key, csr) = pki::signing_request(&args.name, &[])?;

@@ -27,8 +27,9 @@ pub struct Where {
 }
 
 impl Where {
+    /// Also waits briefly if the cluster is starting.
     pub fn access(&self) -> Result<Access> {
-        kubeconfig::read(&self.path()?)
+        kubeconfig::read(&self.path()?).inspect(crate::starting::wait)
     }
 
     /// The kubeconfig that is meant.

@@ -13,5 +13,6 @@ mod process;
 pub mod progress;
 pub mod rest;
 pub mod service;
+pub mod starting;
 
 pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};

@@ -5,6 +5,7 @@
 
 mod hosts;
 mod images;
+mod nodes;
 mod plan;
 mod progress;
 mod rollout;
@@ -117,6 +118,9 @@ async fn deploy(args: &Args) -> Result<()> {
     let (rest, remote) = (Rest::of(&access, REQUEST_MAX)?, Remote::new(&access)?);
     let target = Target { address: target::connect(&rest, &access).await?, access, rest };
     eprintln!("Deploying to the namespace {} of the cluster at {}", model.namespace, target.address);
+    if !args.dry_run {
+        nodes::wait_for_one(&target.rest).await;
+    }
     let options = compose::Options {
         profiles: args.profile.clone(),
         node: args.node.clone(),
@@ -128,6 +132,7 @@ async fn deploy(args: &Args) -> Result<()> {
         let builds = model.builds(&options)?;
         let packages = images::build(args, &builds, &mut model, &target.rest, &remote, &mut packer).await?;
         let cluster = read_cluster(&target.rest, &model.namespace).await?;
+        nodes::warnings(&cluster).iter().for_each(|warning| warn(warning));
         anyhow::Ok((packages, plan::Plan::of(args, &mut model, &options, &target.rest, cluster).await?))
     };
     let (packages, plan) = planned.await.context("nothing was changed")?;
