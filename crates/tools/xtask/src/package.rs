@@ -1,4 +1,4 @@
-//! `cargo xtask package`: a .deb and a tarball with the same files.
+//! `cargo xtask package`: a tarball, and a .deb with the same files and the profiles for ufw.
 
 use crate::dev::output;
 use crate::setup::{self, Purpose};
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const UFW_PROFILES: &str = "etc/ufw/applications.d/balsa";
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/balsa"),
     ("zsh", "zsh/vendor-completions/_balsa"),
@@ -124,6 +125,9 @@ fn build_for(target: &Target, out: &Path) -> Result<[PathBuf; 2]> {
     for script in ["postinst", "prerm"] {
         write(&tree.join("DEBIAN").join(script), source(script)?, 0o755)?;
     }
+    write(&tree.join(UFW_PROFILES), source("ufw-profiles")?, 0o644)?;
+    write(&tree.join("DEBIAN/conffiles"), format!("/{UFW_PROFILES}\n"), 0o644)?;
+    run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &tree.join("etc")])?;
     std::fs::set_permissions(tree.join("DEBIAN"), std::fs::Permissions::from_mode(0o755))?;
     let deb = out.join(format!("balsa_{VERSION}_{}.deb", architecture));
     run_tool("dpkg-deb", &[&"--root-owner-group", &"-Zgzip", &"-z6", &"--build", &tree, &deb])?;
