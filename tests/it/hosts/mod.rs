@@ -5,6 +5,7 @@
 mod devices;
 mod features;
 mod kubelet_view;
+mod programs;
 mod resources;
 mod shutdown;
 

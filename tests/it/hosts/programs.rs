@@ -1,0 +1,81 @@
+//! The host's package manager replaces the container programs under a running worker.
+
+use super::{condition, pod};
+use crate::cluster::{Cluster, binary};
+use crate::workloads::{PATIENCE, cluster};
+use serde_json::{Value, json};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const BROKEN: &[u8] = b"#!/bin/sh\necho 'unknown version specified' >&2\nexit 1\n";
+
+/// Renames a new file over the old one, as dpkg does.
+fn install(directory: &Path, name: &str, content: &[u8]) {
+    let new = directory.join("new");
+    std::fs::write(&new, content).unwrap();
+    std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755)).unwrap();
+    std::fs::rename(new, directory.join(name)).unwrap();
+}
+
+fn idle() -> Value {
+    pod("sleep 9999", &json!({}))
+}
+
+fn handlers(node: &Value) -> Vec<&str> {
+    node["status"]["runtimeHandlers"].as_array().into_iter().flatten().filter_map(|one| one["name"].as_str()).collect()
+}
+
+fn containerd_is_restarted(cluster: &Cluster, bin: &Path, program: &[u8]) {
+    let before = cluster.containerds();
+    install(bin, "containerd", program);
+    cluster.wait("a new containerd", PATIENCE, || cluster.containerds().iter().any(|pid| !before.contains(pid)));
+    cluster.start_pod("upgraded", idle());
+}
+
+fn runc_replaces_a_broken_crun(cluster: &Cluster, bin: &Path, path: &str) {
+    install(bin, "crun", BROKEN);
+    let doctor = || {
+        let config = cluster.dir.join("nodes/worker-1/config.yaml");
+        let output = Command::new(binary()).env("PATH", path).args(["doctor", "--config"]).arg(config).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    cluster.wait("the doctor to name crun", PATIENCE, || doctor().contains("crun cannot start a pod"));
+    cluster.start_pod("with-runc", idle());
+    cluster.until("node", "worker-1", |node| handlers(node).contains(&"runc") && !handlers(node).contains(&"crun"));
+}
+
+fn a_node_that_cannot_start_pods_receives_none(cluster: &Cluster, bin: &Path) {
+    install(bin, "runc", BROKEN);
+    cluster.put("Pod", "first-failure", idle());
+    let node = cluster.until("node", "worker-1", |node| {
+        condition(node, "RuntimeUnavailable")["reason"] == "CannotStartPods" && node["spec"]["taints"][0].is_object()
+    });
+    assert_eq!(condition(&node, "Ready")["status"], "True");
+    cluster.put("Pod", "later", idle());
+    cluster.until("pod", "later", |pod| condition(pod, "PodScheduled")["reason"] == "Unschedulable");
+    std::fs::remove_file(bin.join("runc")).unwrap();
+    for name in ["first-failure", "later"] {
+        cluster.ready(name, &Value::Null);
+    }
+}
+
+#[test]
+fn a_worker_follows_its_hosts_programs() {
+    let Some(cluster) = cluster("a_worker_follows_its_hosts_programs", 1, 1) else { return };
+    let (bin, host_path) = (tempfile::tempdir().unwrap(), std::env::var("PATH").unwrap());
+    let installed =
+        std::env::split_paths(&host_path).map(|dir| dir.join("containerd")).find(|file: &PathBuf| file.exists());
+    let (bin, containerd) = (bin.path(), std::fs::read(installed.unwrap()).unwrap());
+    let path = format!("{}:{host_path}", bin.display());
+    install(bin, "containerd", &containerd);
+    cluster.set_variable("PATH", &path);
+    cluster.restart_worker();
+    let container = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+    let before = container(&cluster.start_pod("bystander", idle()));
+
+    containerd_is_restarted(&cluster, bin, &containerd);
+    runc_replaces_a_broken_crun(&cluster, bin, &path);
+    a_node_that_cannot_start_pods_receives_none(&cluster, bin);
+    assert_eq!(container(&cluster.ready("bystander", &Value::Null)), before);
+}
