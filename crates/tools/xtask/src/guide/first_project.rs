@@ -71,7 +71,10 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     std::fs::write(project.join("compose.yaml"), compose)?;
 
     let printed = follow(&blocks(one_host), hosts, "")?;
-    ensure!(printed.contains("\nhttps://shop.example.com\nstarted\n"), "the first blocks printed:\n{printed}");
+    let outputs = one_host.split("```").filter_map(|part| part.strip_prefix("text\n"));
+    for shown in outputs.flat_map(|output| output.split("...\n")) {
+        ensure!(printed.contains(shown), "the guide shows {shown:?}, but its first blocks printed:\n{printed}");
+    }
     let token =
         printed.split_whitespace().find(|word| word.starts_with("balsa.master.")).context("no token was printed")?;
     let again = follow(&["# On host-1\nbalsa deploy shop".into()], hosts, "")?;
@@ -82,6 +85,10 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
             visit(switch, "10.0.0.1").context("while the cluster grew")?;
         }
         growth.join().expect("following the guide does not panic")
+    })?;
+    wait("a cluster that tolerates a failure", || {
+        let status = hosts[0].run("balsa status")?;
+        Ok((status.contains("1 more master may fail") && status.contains("enough copies")).then_some(()))
     })?;
     wait("the shared address", || visit(switch, "10.0.0.200").map(Some))?;
 
