@@ -21,6 +21,7 @@ mod kills;
 mod kubectl;
 mod lifecycle;
 mod links;
+mod manual;
 mod monitoring;
 mod network;
 mod ops;

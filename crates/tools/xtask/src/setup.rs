@@ -200,15 +200,18 @@ pub(crate) fn docker_compose() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// PATH with kubectl, and with Go if it is needed. Missing programs are installed into the cache.
-pub(crate) fn path_for_tests(needs_go: bool) -> Result<OsString> {
+/// PATH with kubectl, and for the long tier with Go and rclone. Missing programs are installed into the cache.
+pub(crate) fn path_for_tests(is_long: bool) -> Result<OsString> {
     let mut directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     if std::env::var_os("KUBECTL").is_none() && !exists("kubectl") {
         let installed = conda_programs(&["kubectl"], &["kubernetes-client"]);
         directories.push(installed.context("the tests need kubectl 1.30 or newer, in PATH or named by KUBECTL")?);
     }
-    if needs_go && !exists("go") {
+    if is_long && !exists("go") {
         directories.push(conda_programs(&["go"], &["go-nocgo"]).context("the long tier needs Go")?);
+    }
+    if is_long && !exists("rclone") {
+        directories.push(conda_programs(&["rclone"], &["rclone"]).context("the long tier needs rclone 1.65 or newer")?);
     }
     Ok(std::env::join_paths(directories)?)
 }

@@ -47,7 +47,7 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     if is_gate {
         step("formatting", "seconds", Command::new("cargo").args(["fmt", "--all", "--check"]))?;
     }
-    let mut runner = Runner::prepare(flags.tier)?;
+    let mut runner = Runner::prepare(flags.tier, !flags.filter.is_empty())?;
     if is_gate {
         lint::run()?;
     }
@@ -73,7 +73,7 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
 
 /// Rewrites every generated file, by running the tests that check them.
 pub(crate) fn generate() -> Result<()> {
-    let mut runner = Runner::prepare(Tier::Gate)?;
+    let mut runner = Runner::prepare(Tier::Gate, false)?;
     runner.build(Tier::Gate)?;
     runner.set("UPDATE_EXPECT", "1");
     runner.run(&tiers::generated(), &[])
@@ -123,8 +123,8 @@ fn logs_dir() -> PathBuf {
 }
 
 impl Runner {
-    /// Checks the disk, and installs what the tests of `tier` need.
-    fn prepare(tier: Tier) -> Result<Runner> {
+    /// Checks the disk, and installs what the tests of `tier` need. A filter can select tests of any tier.
+    fn prepare(tier: Tier, has_filter: bool) -> Result<Runner> {
         let scratch = Scratch::take(target_dir().join("debug/balsa"), logs_dir())?;
         build_cache::make_room(&target_dir())?;
         let setup = setup::prepare_local(if tier == Tier::Quick { Purpose::Build } else { Purpose::Test })?;
@@ -132,7 +132,7 @@ impl Runner {
         let mut runner = Runner { setup, nextest, scratch, variables: Vec::new() };
         if tier != Tier::Quick {
             runner.set("RUN_SLOW_TESTS", "1");
-            runner.set("PATH", setup::path_for_tests(tier != Tier::Gate)?);
+            runner.set("PATH", setup::path_for_tests(tier != Tier::Gate || has_filter)?);
             runner.set("BALSA_DOCKER_COMPOSE", setup::docker_compose()?);
         }
         if tier == Tier::Soak {

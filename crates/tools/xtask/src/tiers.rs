@@ -55,6 +55,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "lifecycle::a_cluster_is_filled"),
     ("tests", "lifecycle::a_level_"),
     ("tests", "lifecycle::a_project_moves_in"),
+    ("tests", "manual::the_examples"),
     ("tests", "monitoring::"),
     ("tests", "network::disruptions"),
     ("tests", "network::encrypted"),

@@ -95,8 +95,8 @@ try:
     signal.pause()
 finally:
     if volume_name:
-        subprocess.run(["kubectl", "delete", "pv", volume_name, "--timeout=10s"])
+        subprocess.run(["kubectl", "delete", "pv", volume_name, "--timeout=10s"], check=False)
     for server in servers:
         server.stop(0).wait()
     for path in published:
-        subprocess.run(["umount", path])
+        subprocess.run(["umount", path], check=False)
