@@ -8,7 +8,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const BROKEN: &[u8] = b"#!/bin/sh\necho 'unknown version specified' >&2\nexit 1\n";
+const BROKEN: &[u8] = b"#!/bin/sh\nexit 1\n";
+/// A crun that is too old for containerd manages its containers, and creates no new ones.
+const OUTDATED_CRUN: &[u8] = b"#!/bin/sh
+case \" $* \" in *' create '*) echo 'unknown version specified' >&2; exit 1;; esac
+exec /usr/bin/crun \"$@\"
+";
 
 /// Renames a new file over the old one, as dpkg does.
 fn install(directory: &Path, name: &str, content: &[u8]) {
@@ -34,7 +39,8 @@ fn containerd_is_restarted(cluster: &Cluster, bin: &Path, program: &[u8]) {
 }
 
 fn runc_replaces_a_broken_crun(cluster: &Cluster, bin: &Path, path: &str) {
-    install(bin, "crun", BROKEN);
+    let older = cluster.start_pod("older", pod("trap exit TERM; sleep 9999 & wait", &json!({})));
+    install(bin, "crun", OUTDATED_CRUN);
     let doctor = || {
         let config = cluster.dir.join("nodes/worker-1/config.yaml");
         let output = Command::new(binary()).env("PATH", path).args(["doctor", "--config"]).arg(config).output();
@@ -43,21 +49,27 @@ fn runc_replaces_a_broken_crun(cluster: &Cluster, bin: &Path, path: &str) {
     cluster.wait("the doctor to name crun", PATIENCE, || doctor().contains("crun cannot start a pod"));
     cluster.start_pod("with-runc", idle());
     cluster.until("node", "worker-1", |node| handlers(node).contains(&"runc") && !handlers(node).contains(&"crun"));
+    cluster.run(&["exec", "older", "--", "kill", "1"]);
+    let restarted = cluster.until("pod", "older", |pod| {
+        pod["status"]["containerStatuses"][0]["restartCount"] == 1
+            && pod["status"]["containerStatuses"][0]["ready"] == true
+    });
+    assert_eq!(restarted["status"]["podIP"], older["status"]["podIP"]);
+    assert_eq!(cluster.shell("older", "echo alive"), "alive");
 }
 
 fn a_node_that_cannot_start_pods_receives_none(cluster: &Cluster, bin: &Path) {
+    let daemon = cluster.containerds();
     install(bin, "runc", BROKEN);
-    cluster.put("Pod", "first-failure", idle());
     let node = cluster.until("node", "worker-1", |node| {
         condition(node, "RuntimeUnavailable")["reason"] == "CannotStartPods" && node["spec"]["taints"][0].is_object()
     });
     assert_eq!(condition(&node, "Ready")["status"], "True");
     cluster.put("Pod", "later", idle());
     cluster.until("pod", "later", |pod| condition(pod, "PodScheduled")["reason"] == "Unschedulable");
+    assert_eq!(cluster.containerds(), daemon, "containerd was restarted without a working runc");
     std::fs::remove_file(bin.join("runc")).unwrap();
-    for name in ["first-failure", "later"] {
-        cluster.ready(name, &Value::Null);
-    }
+    cluster.ready("later", &Value::Null);
 }
 
 #[test]

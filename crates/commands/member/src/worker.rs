@@ -205,7 +205,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         masters: resolve_masters(config).await,
     };
     let mut notice = None;
-    let daemon = match &config.runtime_socket {
+    let mut daemon = match &config.runtime_socket {
         Some(_) => None,
         None => {
             let options = DaemonOptions {
@@ -246,8 +246,8 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
     });
-    if let Some(why) = daemon.as_ref().and_then(|(daemon, _)| daemon.failure()) {
-        runtime.record_failed_trial(why);
+    if let Some((daemon, _)) = &mut daemon {
+        daemon.report_to(&runtime);
     }
     // The guard kills a pod by its cgroup.
     let can_fence = !uses_systemd || !runtime.has_pods_without_cgroups().await?;

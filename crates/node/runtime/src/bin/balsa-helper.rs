@@ -3,6 +3,7 @@
 //! - `balsa` is a CNI plugin that passes each request to the worker.
 //! - `loopback` is a CNI plugin that does nothing, because the worker also sets up `lo`.
 //! - `crun` runs crun where that is needed, and without the cgroup v2 mount, which crun rejects beside cgroup v1.
+//!   A pod keeps its handler, so if crun no longer works, this runs runc for the pod's new containers.
 //!
 //! `build.rs` compiles this file on its own and the library embeds the result, so it cannot use other crates.
 #![allow(unsafe_code)]
@@ -104,9 +105,29 @@ fn replace_devices(words: &[&str], command: &mut Command) -> io::Result<()> {
     Ok(())
 }
 
+/// runc with its own `--root`, for a container that it has created, and for a new one while `crun.substitute` exists.
+fn substitute(program: &Path, words: &[&str]) -> Option<Command> {
+    let ["--root", root, rest @ ..] = words else { return None };
+    let (root, link) = (PathBuf::from(format!("{root}.runc")), program.with_extension("substitute"));
+    let is_id = |word: &&&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let has_container = rest.iter().filter(is_id).any(|id| root.join(id).exists());
+    let creates_container = rest.contains(&"create") && link.exists();
+    if !has_container && !creates_container {
+        return None;
+    }
+    let mut runc = Command::new(std::fs::read_link(link).unwrap_or_else(|_| "runc".into()));
+    runc.arg("--root").arg(root);
+    Some(runc)
+}
+
 fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
     let words: Vec<&str> = arguments.iter().map(|word| word.to_str().unwrap_or("")).collect();
-    let mut command = Command::new(target(program)?);
+    if let Some(mut runc) = substitute(program, &words) {
+        return Err(runc.args(&arguments[2..]).exec());
+    }
+    // The containers of a crun that was removed must still be stopped.
+    let crun = target(program).ok().filter(|crun| crun.exists()).unwrap_or_else(|| program.with_extension("saved"));
+    let mut command = Command::new(crun);
     if let ["--root", root, "--log", log, "--log-format", _, verb @ ("kill" | "delete" | "state"), ref options @ ..] =
         words[..]
         && let Some(id) = options.iter().find(|word| !word.starts_with('-'))

@@ -9,7 +9,7 @@ use super::cri::VersionRequest;
 use super::cri::runtime_service_client::RuntimeServiceClient;
 use super::installed::{self, Choice, Tried};
 use super::programs::{self, Helpers, SHIM_GROUP, quoted};
-use super::trial::Trial;
+use super::trial::{Monitor, Trial};
 use crate::image::{self, Recipe};
 use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
@@ -18,6 +18,7 @@ use nix::unistd::Pid;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use stdx::Backoff;
 
@@ -28,6 +29,8 @@ const POLL: Duration = Duration::from_millis(50);
 const WATCH_EVERY: Duration = Duration::from_millis(200);
 /// How often the installed programs are compared with those in use.
 const PROGRAMS_EVERY: Duration = Duration::from_secs(1);
+/// The pause before programs that do not work are tried again.
+const PROGRAMS_RETRY: Duration = Duration::from_secs(10);
 /// A daemon that dies at once is started again later and later, up to half a minute.
 const RESTART: Backoff = Backoff::new(200, 30_000);
 /// One that lived this long starts over at the short end.
@@ -84,6 +87,9 @@ pub struct Daemon {
     programs: String,
     /// The error of the trial, if no pod could be started with them.
     failure: Option<String>,
+    /// A pod has started with them, and containerd has the resulting configuration.
+    is_settled: bool,
+    monitor: Option<Arc<Monitor>>,
 }
 
 impl Daemon {
@@ -105,47 +111,78 @@ impl Daemon {
         for dir in [&options.root, &options.state, &options.cni_conf] {
             std::fs::create_dir_all(dir).map_err(Error::io("creating", dir))?;
         }
-        let mut daemon = Daemon { options, programs: installed::fingerprint(), failure: None };
+        let mut daemon =
+            Daemon { options, programs: installed::fingerprint(), failure: None, is_settled: false, monitor: None };
         daemon.adapt_to_programs().await?;
         Ok(daemon)
     }
 
-    /// Why no pod could be started when containerd was set up.
-    pub fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+    /// Makes `runtime` unhealthy if no pod starts with the programs of this containerd, now or after they change.
+    pub fn report_to(&mut self, runtime: &super::ContainerdRuntime) {
+        if let Some(why) = self.failure.take() {
+            runtime.trials.record_failure(why);
+        }
+        self.monitor = Some(runtime.trials.clone());
     }
 
     /// Runs containerd with the installed programs. If they are new, this tries them, and drops a crun that fails.
     async fn adapt_to_programs(&mut self) -> Result<(), Error> {
+        self.is_settled = false;
         helpers(&self.options).install(&self.options.cni_socket)?;
-        if let Some(tried) = Tried::read(&self.options.state, &self.programs) {
-            return self.run(tried.crun_failure.as_deref()).await;
-        }
-        self.run(None).await?;
-        let default = programs::default_handler(self.options.oci_runtime.as_deref(), programs::find, None)?;
+        helpers(&self.options).use_crun(installed::working("crun").await.as_deref())?;
+        let tried = match Tried::read(&self.options.state, &self.programs) {
+            Some(tried) => tried,
+            None if let Some(tried) = self.try_programs().await? => tried,
+            None => return Ok(()),
+        };
+        self.run(tried.crun_failure.as_deref()).await?;
+        self.is_settled = true;
+        Ok(())
+    }
+
+    /// `None` if no pod has started.
+    async fn try_programs(&mut self) -> Result<Option<Tried>, Error> {
+        let has_crun = programs::find("crun").is_some();
+        // The helper would run its copy of an earlier crun.
+        let known_failure =
+            if has_crun && installed::working("crun").await.is_none() { Some("`crun --version` fails") } else { None };
+        self.run(known_failure).await?;
+        let default = programs::default_handler(self.options.oci_runtime.as_deref(), programs::find, known_failure)?;
         let socket = Daemon::socket(&self.options.state);
         let trial = Trial { channel: channel(&socket), cgroup_parent: self.options.cgroup_parent.clone() };
-        match installed::choose(&trial, default, programs::find("crun").is_some()).await {
-            Choice::Works { crun_failure } => {
-                let tried = Tried { fingerprint: self.programs.clone(), crun_failure };
-                tried.write(&self.options.state).map_err(Error::io("writing to", &self.options.state))?;
-                if let Some(why) = &tried.crun_failure {
-                    tracing::warn!(why, "crun cannot start a pod, so it is not used");
-                    self.run(Some(why)).await?;
-                }
+        let crun_failure = match installed::choose(&trial, default, has_crun && known_failure.is_none()).await {
+            Choice::Works { crun_failure } => crun_failure.or(known_failure.map(String::from)),
+            Choice::Fails(why) => {
+                self.failure = Some(why);
+                return Ok(None);
             }
-            Choice::Fails(why) => self.failure = Some(why),
-            Choice::Unknown => tracing::warn!("containerd did not finish a trial pod in time"),
+            Choice::Unknown => return Ok(None),
+        };
+        if let Some(why) = &crun_failure {
+            tracing::warn!(why, "crun cannot start a pod, so it is not used");
         }
-        Ok(())
+        let tried = Tried { fingerprint: self.programs.clone(), crun_failure };
+        tried.write(&self.options.state).map_err(Error::io("writing to", &self.options.state))?;
+        Ok(Some(tried))
     }
 
     /// Starts containerd, or restarts it if its configuration or its programs have changed. An older containerd cannot
     /// use a newer shim.
     async fn run(&self, crun_failure: Option<&str>) -> Result<(), Error> {
-        let config = format!("# {}\n{}", self.programs, config(&self.options, crun_failure)?);
+        let config = format!("# {}\n{}", installed::fingerprint_of_containerd(), config(&self.options, crun_failure)?);
+        let has_crun = crun_failure.is_none() && programs::find("crun").is_some();
+        let substitute = if has_crun { None } else { programs::find("runc") };
+        helpers(&self.options).substitute_for_crun(substitute.as_deref())?;
         let path = self.config_file();
-        if std::fs::read_to_string(&path).is_ok_and(|old| old != config) {
+        if std::fs::read_to_string(&path).is_ok_and(|old| old != config) && self.is_alive() {
+            // When containerd 2 starts, it discards each container whose runtime fails.
+            for name in ["containerd", "runc"] {
+                if installed::working(name).await.is_none() {
+                    return Err(Error::Failed(format!(
+                        "`{name} --version` fails, so containerd is not restarted; install it again"
+                    )));
+                }
+            }
             self.stop().await?;
         }
         std::fs::write(&path, config).map_err(Error::io("writing", &path))?;
@@ -157,16 +194,23 @@ impl Daemon {
     }
 
     /// Adapts to new programs once two checks agree on them, because a package manager replaces one file at a time.
-    async fn follow_programs(&mut self, seen: &mut String) {
+    /// Returns the time until the next check.
+    async fn follow_programs(&mut self, seen: &mut String) -> Duration {
         let before = std::mem::replace(seen, installed::fingerprint());
-        if *seen == self.programs || *seen != before || !installed::missing_programs().is_empty() {
-            return;
+        let is_known = *seen == self.programs && self.is_settled;
+        if is_known || *seen != before || !installed::missing_programs().is_empty() {
+            return PROGRAMS_EVERY;
         }
-        tracing::info!("the host's container programs have changed");
+        tracing::info!("trying the host's container programs");
         self.programs = before;
         if let Err(error) = self.adapt_to_programs().await {
-            tracing::error!(%error, "cannot run containerd with the new programs");
+            tracing::error!(%error, "cannot run containerd with the installed programs");
         }
+        if self.is_settled {
+            return PROGRAMS_EVERY;
+        }
+        self.monitor.iter().for_each(|monitor| monitor.suspect());
+        PROGRAMS_RETRY
     }
 
     pub fn socket(state: &Path) -> PathBuf {
@@ -278,12 +322,12 @@ impl Daemon {
     /// Starts it again whenever it has died or was upgraded. Runs for as long as the worker does.
     pub async fn supervise(mut self) {
         let (mut n_failures, mut since) = (0, tokio::time::Instant::now());
-        let (mut seen, mut seen_at) = (self.programs.clone(), since);
+        let (mut seen, mut check_at) = (self.programs.clone(), since + PROGRAMS_EVERY);
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
-            if seen_at.elapsed() >= PROGRAMS_EVERY {
-                self.follow_programs(&mut seen).await;
-                seen_at = tokio::time::Instant::now();
+            if tokio::time::Instant::now() >= check_at {
+                let pause = self.follow_programs(&mut seen).await;
+                check_at = tokio::time::Instant::now() + pause;
             }
             let log = self.log_file();
             if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > LOG_BYTES_MAX)

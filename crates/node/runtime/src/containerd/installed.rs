@@ -5,11 +5,15 @@ use super::trial::{Network, Outcome, Trial};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Each required program, and its Debian package.
 const REQUIRED: [(&str, &str); 5] =
     [("containerd", "containerd"), ("ctr", "containerd"), ("runc", "runc"), ("nft", "nftables"), ("ip", "iproute2")];
-const WATCHED: [&str; 4] = ["containerd", "containerd-shim-runc-v2", "runc", "crun"];
+const OF_CONTAINERD: [&str; 2] = ["containerd", "containerd-shim-runc-v2"];
+const WATCHED: [&str; 4] = [OF_CONTAINERD[0], OF_CONTAINERD[1], "runc", "crun"];
+/// A cold disk takes seconds.
+const VERSION_MAX: Duration = Duration::from_secs(30);
 /// In the run directory.
 const RECORD: &str = "tried-programs.json";
 
@@ -28,15 +32,28 @@ pub fn install_command(missing: &[&str]) -> String {
 
 /// One line that changes whenever a container program is installed, replaced or removed.
 pub(super) fn fingerprint() -> String {
-    fingerprint_of(find)
+    fingerprint_of(&WATCHED, find)
 }
 
-fn fingerprint_of(find: impl Fn(&str) -> Option<PathBuf>) -> String {
+/// The part of it that only a restart of containerd puts into effect.
+pub(super) fn fingerprint_of_containerd() -> String {
+    fingerprint_of(&OF_CONTAINERD, find)
+}
+
+/// The path of a program that is installed and runs.
+pub(super) async fn working(name: &str) -> Option<PathBuf> {
+    let program = find(name)?;
+    let mut command = tokio::process::Command::new(&program);
+    let output = tokio::time::timeout(VERSION_MAX, command.arg("--version").kill_on_drop(true).output()).await;
+    output.ok()?.ok()?.status.success().then_some(program)
+}
+
+fn fingerprint_of(names: &[&str], find: impl Fn(&str) -> Option<PathBuf>) -> String {
     let identify = |name: &str| {
         let file = find(name)?.metadata().ok()?;
         Some(format!("{name}:{}:{}:{}", file.ino(), file.len(), file.mtime()))
     };
-    Vec::from_iter(WATCHED.into_iter().filter_map(identify)).join(" ")
+    Vec::from_iter(names.iter().copied().filter_map(identify)).join(" ")
 }
 
 /// Programs with which a pod has started.
@@ -116,7 +133,7 @@ mod tests {
     #[test]
     fn a_replaced_program_must_be_tried_again() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, now) = (dir.path(), || fingerprint_of(|name| Some(dir.path().join(name))));
+        let (dir, now) = (dir.path(), || fingerprint_of(&WATCHED, |name| Some(dir.path().join(name))));
         std::fs::write(dir.join("containerd"), "1.7").unwrap();
         Tried { fingerprint: now(), crun_failure: None }.write(dir).unwrap();
         assert!(Tried::read(dir, &now()).is_some());

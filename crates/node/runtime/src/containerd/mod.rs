@@ -206,11 +206,6 @@ impl ContainerdRuntime {
         }
     }
 
-    /// Makes the runtime unhealthy until a trial pod starts.
-    pub fn record_failed_trial(&self, why: &str) {
-        self.trials.record_failure(why.into());
-    }
-
     fn client(&self) -> RuntimeServiceClient<Channel> {
         RuntimeServiceClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
     }

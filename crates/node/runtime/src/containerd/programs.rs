@@ -57,10 +57,33 @@ impl Helpers {
         for name in ["loopback", "crun"] {
             self.link(name, Path::new("balsa"))?;
         }
-        if let Some(crun) = find("crun") {
-            self.link("crun.target", &crun)?;
-        }
         self.link("balsa.target", cni_socket)
+    }
+
+    /// Makes the helper run `crun`, of which it keeps a copy. With `None`, it runs the last copy.
+    pub(super) fn use_crun(&self, crun: Option<&Path>) -> Result<(), Error> {
+        let saved = self.0.join("crun.saved");
+        let Some(crun) = crun else { return self.link("crun.target", &saved) };
+        let program = std::fs::read(crun).map_err(Error::io("reading", crun))?;
+        if std::fs::read(&saved).ok().as_ref() != Some(&program)
+            && let Err(error) = self.replace("crun.saved", |path| std::fs::copy(crun, path).map(drop))
+        {
+            // A worker must start on a full disk.
+            tracing::warn!(%error, "cannot keep a copy of crun");
+        }
+        self.link("crun.target", crun)
+    }
+
+    /// Makes the helper create containers with `runc`, or with `None`, with crun.
+    pub(super) fn substitute_for_crun(&self, runc: Option<&Path>) -> Result<(), Error> {
+        const NAME: &str = "crun.substitute";
+        match runc {
+            Some(runc) => self.link(NAME, runc),
+            None if self.0.join(NAME).is_symlink() => {
+                std::fs::remove_file(self.0.join(NAME)).map_err(Error::io("writing to", &self.0))
+            }
+            None => Ok(()),
+        }
     }
 
     fn link(&self, name: &str, target: &Path) -> Result<(), Error> {
@@ -182,6 +205,39 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let output = crun(dir.path(), &["-c", "test -p /proc/self/fd/0 && cat", "exec"]);
         assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+    }
+
+    #[test]
+    fn runc_creates_new_containers_in_place_of_crun_and_keeps_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let (helpers, root) = (Helpers(dir.path().join("bin")), dir.path().join("root").display().to_string());
+        helpers.install(Path::new("none")).unwrap();
+        helpers.use_crun(Some(Path::new("/bin/false"))).unwrap();
+        helpers.substitute_for_crun(Some(Path::new("/bin/echo"))).unwrap();
+        std::fs::create_dir_all(format!("{root}.runc/new")).unwrap();
+        let printed = |verb: &str, id: &str| {
+            let output = Command::new(helpers.0.join("crun")).args(["--root", &root, verb, id]).output().unwrap();
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert_eq!(printed("create", "next"), format!("--root {root}.runc create next\n"));
+        assert_eq!(
+            [printed("ps", "new"), printed("ps", "old")],
+            [format!("--root {root}.runc ps new\n"), String::new()]
+        );
+    }
+
+    #[test]
+    fn a_removed_crun_still_manages_its_containers() {
+        let dir = tempfile::tempdir().unwrap();
+        let (helpers, installed) = (Helpers(dir.path().join("bin")), dir.path().join("crun"));
+        symlink("/bin/echo", &installed).unwrap();
+        helpers.install(Path::new("none")).unwrap();
+        helpers.use_crun(Some(&installed)).unwrap();
+        std::fs::remove_file(installed).unwrap();
+        assert_eq!(std::fs::read(helpers.0.join("crun.saved")).unwrap(), std::fs::read("/bin/echo").unwrap());
+        // A child of another test can still hold the new copy open for writing, which would keep it from running.
+        helpers.link("crun.saved", Path::new("/bin/echo")).unwrap();
+        assert_eq!(Command::new(helpers.0.join("crun")).arg("ps").output().unwrap().stdout, b"ps\n");
     }
 
     #[test]

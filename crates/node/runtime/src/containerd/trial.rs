@@ -39,6 +39,9 @@ pub(super) struct Trial {
 impl Trial {
     /// An empty `handler` selects the default one.
     pub(super) async fn run(&self, handler: &str, network: Network) -> Outcome {
+        // All trials have one name, and would remove each other.
+        static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _turn = TURN.lock().await;
         // containerd would reject the name while an interrupted trial exists.
         if let Err(status) = self.remove().await {
             tracing::warn!(error = status.message(), "cannot remove an earlier trial pod");
