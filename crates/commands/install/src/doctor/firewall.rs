@@ -37,11 +37,11 @@ pub(crate) fn blocked_at_first(configs: &[Config]) -> Option<Blocked> {
 
 /// A connection from anywhere to a member with this address.
 pub(super) fn open(address: &str, protocol: &'static str, port: u16) -> Connection {
-    Connection { source: Source::Anywhere, protocol, port, is_ipv6: address.contains(':') }
+    Connection { source: Source::Anywhere, protocol, port, is_ipv6: address.contains(':'), is_translated: false }
 }
 
 fn from_host(address: IpAddr, protocol: &'static str, port: u16) -> Connection {
-    Connection { source: Source::Host(address), protocol, port, is_ipv6: address.is_ipv6() }
+    Connection { source: Source::Host(address), protocol, port, is_ipv6: address.is_ipv6(), is_translated: false }
 }
 
 /// An address in the subnet of this host's pods, once a worker has run.
@@ -101,12 +101,14 @@ pub(super) fn of_master(master: &MasterConfig, peers: &Peers) -> Vec<Connection>
 /// `tunnels` has the other ends of this worker's VXLAN device.
 pub(super) fn of_worker(worker: &WorkerConfig, tunnels: &[IpAddr]) -> Vec<Connection> {
     let is_ipv6 = worker.address.contains(':');
-    let from_pods = |protocol, port| Connection { source: local_pods(is_ipv6), protocol, port, is_ipv6 };
+    let source = local_pods(is_ipv6);
+    let from_pods = |protocol, port| Connection { source, protocol, port, is_ipv6, is_translated: true };
     let ingress = [worker.ingress.http_port, worker.ingress.https_port];
     let mut needed = Vec::from_iter(ingress.map(|port| open(&worker.address, "tcp", port)));
     if worker.runtime != "process" {
         needed.extend(["udp", "tcp"].map(|protocol| from_pods(protocol, netplan::DNS_PORT)));
-        needed.push(from_pods("tcp", worker.metrics_port.unwrap_or(member::worker::KUBELET_PORT)));
+        let metrics = from_pods("tcp", worker.metrics_port.unwrap_or(member::worker::KUBELET_PORT));
+        needed.push(Connection { is_translated: false, ..metrics });
         // Pods reach the API of a master on their own host without leaving it.
         let own_masters = worker.masters.iter().filter(|master| host_of(master) == worker.address);
         needed.extend(

@@ -15,15 +15,16 @@ pub(super) enum Manager {
 }
 
 impl Manager {
-    fn command(&self, Connection { source, protocol, port, is_ipv6 }: Connection) -> String {
+    fn command(&self, Connection { source, protocol, port, is_ipv6, .. }: Connection) -> String {
         match self {
             Manager::Ufw => {
-                let from = match source {
-                    Source::Anywhere => String::new(),
-                    Source::Pods(_) => format!("in on {BRIDGE} "),
-                    Source::Host(address) => format!("from {address} "),
+                // The first matching rule decides. Hosts that are denied stay excluded from a public port.
+                let allow = match source {
+                    Source::Anywhere => "allow".into(),
+                    Source::Pods(_) => format!("prepend allow in on {BRIDGE}"),
+                    Source::Host(address) => format!("prepend allow from {address}"),
                 };
-                format!("ufw allow {from}to any port {port} proto {protocol} comment balsa")
+                format!("ufw {allow} to any port {port} proto {protocol} comment balsa")
             }
             Manager::Firewalld => match source {
                 Source::Anywhere => format!("firewall-cmd --permanent --add-port={port}/{protocol}"),

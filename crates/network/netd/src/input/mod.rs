@@ -32,6 +32,8 @@ pub struct Connection {
     pub protocol: &'static str,
     pub port: u16,
     pub is_ipv6: bool,
+    /// It was sent to a Service, whose address the worker has translated.
+    pub is_translated: bool,
 }
 
 impl Connection {
@@ -41,6 +43,7 @@ impl Connection {
             source: Source::Pods(pod),
             protocol,
             port: netplan::DNS_PORT,
+            is_translated: true,
             is_ipv6,
         })
     }

@@ -12,6 +12,10 @@ const NEUTRAL_STATEMENTS: [&str; 3] = ["counter", "log", "mangle"];
 pub(super) fn parse(listing: &Value, entry: &str) -> Table {
     let mut table = Table { entry: entry.into(), ..Table::default() };
     for object in listing["nftables"].as_array().into_iter().flatten() {
+        let flags = &object["table"]["flags"];
+        if *flags == "dormant" || flags.as_array().is_some_and(|flags| flags.iter().any(|flag| flag == "dormant")) {
+            return Table::default();
+        }
         if object["chain"]["name"] == entry {
             table.drops_by_default = object["chain"]["policy"] == "drop";
         }
@@ -27,6 +31,12 @@ fn rules(statements: &[Value]) -> Vec<Rule> {
     let mut conditions = Vec::new();
     for statement in statements {
         if let Some(action) = action(statement) {
+            // nft does not list the condition that the type of a rejection implies.
+            match statement["reject"]["type"].as_str() {
+                Some(ty @ ("icmp" | "icmpv6")) => conditions.push(Condition::IsIpv6(ty == "icmpv6")),
+                Some("tcp reset") => conditions.push(Condition::Protocols(vec!["tcp".into()])),
+                _ => {}
+            }
             return vec![Rule { conditions, action }];
         }
         if let Some(map) = statement.get("vmap") {
@@ -92,6 +102,7 @@ fn field_condition(left: &Value, right: &Value) -> Option<Condition> {
         "iif" | "iifname" => Condition::Interfaces(texts()?.into_iter().map(String::from).collect()),
         "nfproto" => Condition::IsIpv6(right.as_str()? == "ipv6"),
         "state" => of_states(texts()?.into_iter()),
+        "status" if *right == "dnat" => Condition::IsTranslated,
         _ => return None,
     })
 }

@@ -14,6 +14,7 @@ pub(super) enum Condition {
     /// A name can end with `+` or `*`, which match any rest.
     Interfaces(Vec<String>),
     IsIpv6(bool),
+    IsTranslated,
     /// The same for every new connection to this host.
     Constant(bool),
     Not(Box<Condition>),
@@ -75,6 +76,7 @@ impl Condition {
                 Some(false)
             }
             (Condition::IsIpv6(is_ipv6), _) => Some(*is_ipv6 == connection.is_ipv6),
+            (Condition::IsTranslated, _) => Some(connection.is_translated),
             (Condition::Constant(holds), _) => Some(*holds),
             (Condition::Not(inner), _) => inner.holds(connection).map(|holds| !holds),
             (Condition::Sources(_) | Condition::Interfaces(_) | Condition::Unknown, _) => None,
@@ -125,11 +127,11 @@ impl Table {
     }
 }
 
-/// The condition for a list of connection states. The DNS server's connections are translated, and others are not.
+/// The condition for a list of connection states.
 pub(super) fn of_states<'a>(states: impl Iterator<Item = &'a str>) -> Condition {
     let states = Vec::from_iter(states.map(str::to_lowercase));
     let has = |wanted: &str| states.iter().any(|state| state == wanted);
-    if has("dnat") && !has("new") { Condition::Unknown } else { Condition::Constant(has("new")) }
+    if has("dnat") && !has("new") { Condition::IsTranslated } else { Condition::Constant(has("new")) }
 }
 
 /// A protocol's name, given its name or its number.

@@ -31,7 +31,7 @@ const UFW: &str = r#"-P INPUT DROP
 
 /// The Ingress, DNS, and Raft from two hosts.
 fn wanted() -> Vec<Connection> {
-    let tcp = |source, port| Connection { source, protocol: "tcp", port, is_ipv6: false };
+    let tcp = |source, port| Connection { source, protocol: "tcp", port, is_ipv6: false, is_translated: false };
     let raft = [2, 3].map(|host| tcp(Source::Host([10, 0, 0, host].into()), 6444));
     [[tcp(Source::Anywhere, 443)].as_slice(), &Connection::to_dns(None, false), &raft].concat()
 }
@@ -57,10 +57,10 @@ fn ufw_gets_lasting_rules_for_the_pods_and_the_members_only() {
     );
     assert_eq!(
         blocked.remedy,
-        "Run: ufw allow in on balsa0 to any port 10053 proto tcp comment balsa; \
-         ufw allow in on balsa0 to any port 10053 proto udp comment balsa; \
-         ufw allow from 10.0.0.2 to any port 6444 proto tcp comment balsa; \
-         ufw allow from 10.0.0.3 to any port 6444 proto tcp comment balsa"
+        "Run: ufw prepend allow in on balsa0 to any port 10053 proto tcp comment balsa; \
+         ufw prepend allow in on balsa0 to any port 10053 proto udp comment balsa; \
+         ufw prepend allow from 10.0.0.2 to any port 6444 proto tcp comment balsa; \
+         ufw prepend allow from 10.0.0.3 to any port 6444 proto tcp comment balsa"
     );
 }
 
@@ -108,6 +108,25 @@ fn nftables_rules_are_followed_through_maps_and_jumps() {
     );
     assert_eq!(with_nftables("accept", &rules), None);
     assert_eq!(with_nftables("drop", &[("in", json!([test(field("th", "dport"), json!("@ports")), accept]))]), None);
+}
+
+#[test]
+fn firewalld_accepts_translated_connections_and_rejects_the_others() {
+    let translated = json!({"match": {"op": "in", "left": {"ct": {"key": "status"}}, "right": "dnat"}});
+    let rules = |ty: &str| [("in", json!([translated, {"accept": null}])), ("in", json!([{"reject": {"type": ty}}]))];
+    let blocked = with_nftables("accept", &rules("icmpx")).unwrap();
+    assert_eq!(blocked.connections, "tcp/443, tcp/6444 from 10.0.0.2, tcp/6444 from 10.0.0.3");
+    assert_eq!(with_nftables("accept", &rules("icmpv6")), None);
+    let remedy = advice::of(&[(&Manager::Firewalld, wanted()[..1].iter().copied().collect())]).unwrap().remedy;
+    assert_eq!(remedy, "Run: firewall-cmd --permanent --add-port=443/tcp; firewall-cmd --reload");
+}
+
+#[test]
+fn a_dormant_table_drops_nothing() {
+    let listing =
+        |flags: Value| json!({"nftables": [{"table": {"flags": flags}}, {"chain": {"name": "in", "policy": "drop"}}]});
+    let drops = |flags| nftables::parse(&listing(flags), "in").drops(&wanted()[0]);
+    assert_eq!([json!("dormant"), json!(["dormant"]), Value::Null].map(drops), [false, false, true]);
 }
 
 #[test]
