@@ -5,13 +5,15 @@ use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// The starts of the names of bridges for local containers and virtual machines, which other hosts do not reach.
-const LOCAL_BRIDGES: [&str; 5] = ["balsa", "cni", "docker", "podman", "virbr"];
+const LOCAL_BRIDGES: [&str; 9] = ["balsa", "br-", "cni", "docker", "incusbr", "lxcbr", "lxdbr", "podman", "virbr"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
     pub(crate) name: String,
     /// The address, with the prefix length of its network.
     pub(crate) address: IpNet,
+    /// The interface is up, and has a carrier.
+    pub(crate) is_running: bool,
 }
 
 pub(crate) fn interfaces() -> Result<Vec<Interface>> {
@@ -21,7 +23,8 @@ pub(crate) fn interfaces() -> Result<Vec<Interface>> {
     };
     let all = nix::ifaddrs::getifaddrs().context("listing the network interfaces")?.filter_map(|one| {
         let address = IpNet::with_netmask(ip(one.address)?, ip(one.netmask)?).ok()?;
-        Some(Interface { name: one.interface_name, address })
+        let is_running = one.flags.contains(nix::net::if_::InterfaceFlags::IFF_RUNNING);
+        Some(Interface { name: one.interface_name, address, is_running })
     });
     Ok(all.collect())
 }
@@ -56,7 +59,9 @@ pub(crate) fn choose(interfaces: &[Interface], vip: Option<IpAddr>, routed: Opti
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
     };
-    let outward = interfaces.iter().filter(|one| !LOCAL_BRIDGES.iter().any(|start| one.name.starts_with(start)));
+    let outward = interfaces
+        .iter()
+        .filter(|one| one.is_running && !LOCAL_BRIDGES.iter().any(|start| one.name.starts_with(start)));
     let mut candidates: Vec<IpAddr> = outward.map(|one| one.address.addr()).filter(is_usable).collect();
     if candidates.iter().any(IpAddr::is_ipv4) {
         candidates.retain(IpAddr::is_ipv4);
@@ -73,7 +78,7 @@ mod tests {
 
     #[test]
     fn unusable_addresses_are_rejected() {
-        let links = [Interface { name: "eth".into(), address: "10.0.0.1/24".parse().unwrap() }];
+        let links = [Interface { name: "eth".into(), address: "10.0.0.1/24".parse().unwrap(), is_running: true }];
         let is_vip = |text: &str| link_of(&links, text.parse().unwrap()).is_some();
         assert_eq!(["10.0.0.9", "10.0.0.1", "10.0.0.0", "10.0.0.255"].map(is_vip), [true, false, false, false]);
         assert!(check_pod_network("10.224.0.0/11", "10.0.0.1").is_ok());
@@ -83,8 +88,10 @@ mod tests {
     #[test]
     fn the_address_is_never_the_vip_and_is_not_guessed() {
         let of = |addresses: &[&str], vip: &str, routed: &str| {
-            let all: Vec<Interface> =
-                addresses.iter().map(|text| Interface { name: "eth".into(), address: text.parse().unwrap() }).collect();
+            let all: Vec<Interface> = addresses
+                .iter()
+                .map(|text| Interface { name: "eth".into(), address: text.parse().unwrap(), is_running: true })
+                .collect();
             choose(&all, vip.parse().ok(), routed.parse().ok()).map(|ip| ip.to_string()).ok()
         };
         let leader = ["127.0.0.1/8", "10.0.0.100/24", "10.0.0.1/24", "192.168.1.5/24"];
@@ -94,8 +101,14 @@ mod tests {
         assert_eq!(of(&["127.0.0.1/8", "fe80::1/64", "10.0.0.1/24"], "", "").unwrap(), "10.0.0.1");
         assert_eq!(of(&["fd00::1/64", "10.0.0.1/24"], "", "").unwrap(), "10.0.0.1");
         assert_eq!(of(&["127.0.0.1/8", "fd00::1/64"], "", "").unwrap(), "fd00::1");
-        let with_docker = [("eth0", "10.0.0.1/24"), ("docker0", "172.17.0.1/16")]
-            .map(|(name, address)| Interface { name: name.into(), address: address.parse().unwrap() });
-        assert_eq!(choose(&with_docker, None, None).unwrap().to_string(), "10.0.0.1");
+    }
+
+    #[test]
+    fn local_bridges_and_dead_links_are_no_candidates() {
+        for (name, is_running) in [("docker0", true), ("br-1a2b", true), ("lxdbr0", true), ("eth1", false)] {
+            let uplink = Interface { name: "eth0".into(), address: "fd00::1/64".parse().unwrap(), is_running: true };
+            let other = Interface { name: name.into(), address: "172.17.0.1/16".parse().unwrap(), is_running };
+            assert_eq!(choose(&[uplink, other], None, None).unwrap().to_string(), "fd00::1", "{name}");
+        }
     }
 }
