@@ -45,7 +45,11 @@ pub(crate) struct Options {
     #[arg(long, default_value = "/var/lib/balsa-upgrade")]
     state_dir: PathBuf,
     /// Shell command that stops the member and starts it again. It has the variables ROLE, NAME and PROGRAM.
-    #[arg(long, default_value = "systemctl daemon-reload && systemctl restart balsa-$ROLE")]
+    // A plain restart waits for the member to report its start, so a build that hangs would delay its own rollback.
+    #[arg(
+        long,
+        default_value = "systemctl daemon-reload && systemctl stop balsa-$ROLE && systemctl start --no-block balsa-$ROLE"
+    )]
     restart: String,
 }
 
