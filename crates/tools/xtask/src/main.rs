@@ -65,7 +65,9 @@ cargo xtask soak [-- FILTER]
                             both tiers with all their repetitions, fresh seeds
                             against Kubernetes, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
-                            machine: cgroup v2, crun, NFS, quotas, a reboot (as root)
+                            machine: cgroup v2, crun, NFS, quotas, a reboot (as root);
+                            \"first run\" and upgrades follow the manual on a
+                            stock host, with AppArmor, networkd and ufw
 cargo xtask lint            clippy; fails on a warning in any file that
                             .ci/older-files does not list
 cargo xtask api-fields CHECKOUTS
@@ -138,7 +140,10 @@ fn main() -> Result<()> {
         ["soak", flags @ ..] => test::run(flags, true),
         ["generate"] => test::generate(),
         ["vm", names @ ..] => {
-            build_binaries(&setup::prepare_local(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
+            if std::env::var_os("BALSA_BINARY").is_none() {
+                build_binaries(&setup::prepare_local(Purpose::Build)?, &["balsa"])?;
+            }
+            vm::run(names)
         }
         ["compare", flags @ ..] => compare::run(flags),
         ["lint"] => lint::run(),

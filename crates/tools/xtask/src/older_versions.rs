@@ -40,14 +40,7 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
     if source.exists() {
         std::fs::remove_dir_all(&source)?;
     }
-    std::fs::create_dir_all(&source)?;
-    // The levels share paths. Only with new modification times does Cargo rebuild their crates.
-    let mut export = Command::new("bash");
-    export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -m -C "$1""#, commit]).arg(&source);
-    if let Some(history) = std::env::var_os("BALSA_GIT_DIR") {
-        export.env("GIT_DIR", history);
-    }
-    step(&format!("exporting feature level {level}"), "seconds", &mut export)?;
+    export(commit, &[], &source)?;
     if level < 3 {
         // These build scripts do not link a shared RocksDB.
         std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
@@ -69,6 +62,22 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
     std::fs::remove_file(built)?;
     std::fs::remove_dir_all(&source)?;
     Ok(kept)
+}
+
+/// Writes these paths of a commit, or else all, into `directory`.
+pub(crate) fn export(commit: &str, paths: &[&str], directory: &Path) -> Result<()> {
+    std::fs::create_dir_all(directory)?;
+    // The levels share paths. Only with new modification times does Cargo rebuild their crates.
+    let mut export = Command::new("bash");
+    export
+        .args(["-o", "pipefail", "-c", r#"git archive "$@" | tar -x -m -C "$0""#])
+        .arg(directory)
+        .arg(commit)
+        .args(paths);
+    if let Some(history) = std::env::var_os("BALSA_GIT_DIR") {
+        export.env("GIT_DIR", history);
+    }
+    step(&format!("exporting commit {commit}"), "seconds", &mut export)
 }
 
 /// The names of the crates in `directory`, or in its groups.

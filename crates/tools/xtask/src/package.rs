@@ -8,7 +8,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const UFW_PROFILES: &str = "etc/ufw/applications.d/balsa";
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/balsa"),
@@ -23,6 +22,18 @@ pub(crate) struct Target {
     pub(crate) debian: String,
     /// The command that runs the program on this host, if it is for another architecture.
     pub(crate) emulator: &'static [&'static str],
+}
+
+/// The directory `packaging` of a version.
+struct Source {
+    version: String,
+    packaging: PathBuf,
+}
+
+impl Source {
+    fn current() -> Source {
+        Source { version: env!("CARGO_PKG_VERSION").into(), packaging: root().join("packaging") }
+    }
 }
 
 impl Target {
@@ -57,7 +68,7 @@ pub(crate) fn run(architecture: Option<&str>) -> Result<()> {
         eprintln!("warning: the binary loads RocksDB from ROCKSDB_LIB_DIR, so the packages work only on this host");
     }
     let out = root().join("target/package");
-    for path in build_for(&target, &out)? {
+    for path in build_for(&target, &Source::current(), &out)? {
         println!("{}", path.display());
     }
     let sums = output(Command::new("sh").args(["-c", "sha256sum balsa[-_]*"]).current_dir(&out), "")?;
@@ -81,13 +92,13 @@ fn write(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<()> {
 }
 
 /// Fills `usr` with everything that is installed.
-fn stage(target: &Target, usr: &Path) -> Result<()> {
+fn stage(target: &Target, packaging: &Path, usr: &Path) -> Result<()> {
     write(&usr.join("bin/balsa"), std::fs::read(&target.binary)?, 0o755)?;
     for unit in ["balsa-master.service", "balsa-worker.service", "balsa-upgrade.service"] {
-        write(&usr.join("lib/systemd/system").join(unit), std::fs::read(root().join("packaging").join(unit))?, 0o644)?;
+        write(&usr.join("lib/systemd/system").join(unit), std::fs::read(packaging.join(unit))?, 0o644)?;
     }
     for directory in ["balsa.slice.d", "balsa-.slice.d"] {
-        let settings = std::fs::read(root().join("packaging/balsa-slices.conf"))?;
+        let settings = std::fs::read(packaging.join("balsa-slices.conf"))?;
         write(&usr.join("lib/systemd/system").join(directory).join("balsa.conf"), settings, 0o644)?;
     }
     for (shell, path) in COMPLETIONS {
@@ -105,31 +116,43 @@ fn stage(target: &Target, usr: &Path) -> Result<()> {
 
 /// Writes the .deb and the tarball into `out`, and returns their paths.
 pub(crate) fn build(binary: &Path, out: &Path) -> Result<[PathBuf; 2]> {
-    build_for(&Target::native(binary)?, out)
+    build_for(&Target::native(binary)?, &Source::current(), out)
 }
 
-fn build_for(target: &Target, out: &Path) -> Result<[PathBuf; 2]> {
+/// Writes the .deb of a released version, with the units and scripts of its commit, and returns its path.
+pub(crate) fn build_released(binary: &Path, commit: &str, out: &Path) -> Result<PathBuf> {
+    let target = Target::native(binary)?;
+    let version = target.run(&[&"--version"])?.split(' ').nth(1).context("--version printed no version")?.into();
+    crate::older_versions::export(commit, &["packaging"], out)?;
+    let [deb, _] = build_for(&target, &Source { version, packaging: out.join("packaging") }, out)?;
+    Ok(deb)
+}
+
+fn build_for(target: &Target, Source { version, packaging }: &Source, out: &Path) -> Result<[PathBuf; 2]> {
     let tree = out.join("tree");
     if tree.exists() {
         std::fs::remove_dir_all(&tree)?;
     }
-    stage(target, &tree.join("usr"))?;
-    let tarball = out.join(format!("balsa-{VERSION}-linux-{}.tar.gz", target.architecture));
+    stage(target, packaging, &tree.join("usr"))?;
+    let tarball = out.join(format!("balsa-{version}-linux-{}.tar.gz", target.architecture));
     run_tool("tar", &[&"--owner=0", &"--group=0", &"--sort=name", &"-czf", &tarball, &"-C", &tree, &"usr"])?;
 
     let architecture = &target.debian;
     let libc = run_tool("getconf", &[&"GNU_LIBC_VERSION"])?;
-    let source = |name: &str| std::fs::read_to_string(root().join("packaging/debian").join(name));
-    let control = source("control")?.replace("@VERSION@", VERSION).replace("@ARCHITECTURE@", architecture);
+    let source = |name: &str| std::fs::read_to_string(packaging.join("debian").join(name));
+    let control = source("control")?.replace("@VERSION@", version).replace("@ARCHITECTURE@", architecture);
     write(&tree.join("DEBIAN/control"), control.replace("@LIBC@", libc.trim().trim_start_matches("glibc ")), 0o644)?;
     for script in ["postinst", "prerm"] {
         write(&tree.join("DEBIAN").join(script), source(script)?, 0o755)?;
     }
-    write(&tree.join(UFW_PROFILES), source("ufw-profiles")?, 0o644)?;
-    write(&tree.join("DEBIAN/conffiles"), format!("/{UFW_PROFILES}\n"), 0o644)?;
-    run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &tree.join("etc")])?;
+    // Level 5 has none.
+    if packaging.join("debian/ufw-profiles").exists() {
+        write(&tree.join(UFW_PROFILES), source("ufw-profiles")?, 0o644)?;
+        write(&tree.join("DEBIAN/conffiles"), format!("/{UFW_PROFILES}\n"), 0o644)?;
+        run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &tree.join("etc")])?;
+    }
     std::fs::set_permissions(tree.join("DEBIAN"), std::fs::Permissions::from_mode(0o755))?;
-    let deb = out.join(format!("balsa_{VERSION}_{}.deb", architecture));
+    let deb = out.join(format!("balsa_{version}_{}.deb", architecture));
     run_tool("dpkg-deb", &[&"--root-owner-group", &"-Zgzip", &"-z6", &"--build", &tree, &deb])?;
     std::fs::remove_dir_all(&tree)?;
     Ok([deb, tarball])

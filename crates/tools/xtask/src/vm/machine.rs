@@ -1,4 +1,4 @@
-//! QEMU with software emulation. The guest can reach one master and an S3 server, and nothing else.
+//! QEMU with software emulation. The guest can reach only the ports that are forwarded to it.
 
 use anyhow::{Context, Result, bail};
 use std::cell::{Cell, RefCell};
@@ -22,10 +22,26 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// `master` is (host, port). The kernel's log goes to `boot.log` in `dir`.
-    pub(super) fn boot(dir: &Path, master: (&str, &str), s3_port: u16) -> Result<Machine> {
+    /// Boots a worker, which reaches an S3 server and a master. `master` is (host, port).
+    pub(super) fn boot_worker(dir: &Path, master: (&str, &str), s3_port: u16) -> Result<Machine> {
+        let forward = format!("guestfwd=tcp:{MASTER}:6443-cmd:busybox nc {} {}", master.0, master.1);
+        Machine::boot(dir, 1536, &format!("{forward},guestfwd=tcp:{S3}-cmd:busybox nc 127.0.0.1 {s3_port}"))
+    }
+
+    /// `forwards` has options of QEMU's user network. The kernel's log goes to `boot.log` in `dir`.
+    pub(super) fn boot(dir: &Path, memory_mib: u32, forwards: &str) -> Result<Machine> {
         let mut command = Command::new("qemu-system-x86_64");
-        command.args(["-accel", "tcg", "-cpu", "max", "-m", "1536", "-display", "none", "-nodefaults"]);
+        command.args([
+            "-accel",
+            "tcg",
+            "-cpu",
+            "max",
+            "-m",
+            &memory_mib.to_string(),
+            "-display",
+            "none",
+            "-nodefaults",
+        ]);
         command.args(["-kernel", "vmlinuz", "-initrd", "initrd.img"]);
         // At random addresses, QEMU would translate a program's code again for each process.
         let options = "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps";
@@ -36,9 +52,7 @@ impl Machine {
             "-device",
             "nvme,drive=d,serial=1",
         ]);
-        let forward = format!("guestfwd=tcp:{MASTER}:6443-cmd:busybox nc {} {}", master.0, master.1);
-        let forward_s3 = format!("guestfwd=tcp:{S3}-cmd:busybox nc 127.0.0.1 {s3_port}");
-        command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forward},{forward_s3}")]);
+        command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forwards}")]);
         command.args(["-serial", "file:boot.log", "-serial", "unix:console.sock,server=on,wait=off"]);
         let qemu = command.current_dir(dir).stdin(Stdio::null()).spawn().context("starting QEMU")?;
         let machine = Machine { qemu, console: RefCell::new(None), n_commands: Cell::new(0) };
@@ -61,7 +75,7 @@ impl Machine {
         self.run_within(line, COMMAND_MAX)
     }
 
-    fn run_within(&self, line: &str, limit: Duration) -> Result<String> {
+    pub(super) fn run_within(&self, line: &str, limit: Duration) -> Result<String> {
         let mut console = self.console.borrow_mut();
         let console = console.as_mut().context("the serial port is not connected")?;
         let id = self.n_commands.replace(self.n_commands.get() + 1);

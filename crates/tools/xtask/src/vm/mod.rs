@@ -1,4 +1,5 @@
-//! `cargo xtask vm`: runs the packaged worker on Debian 13, with systemd and cgroup v2. The master runs on this host.
+//! `cargo xtask vm`: runs the packaged worker on Debian 13, with systemd and cgroup v2. The master runs on this host,
+//! except in the checks of `stock`.
 
 mod backups;
 mod checks;
@@ -6,6 +7,7 @@ mod image;
 mod machine;
 mod quotas;
 mod s3;
+mod stock;
 mod wireguard;
 
 use crate::dev::{Dev, output};
@@ -107,7 +109,8 @@ fn check(dev: &Dev, dir: &Path, names: &[&str]) -> Result<()> {
     let status = dev.json(&["status"])?;
     let master = status["members"][0]["apiAddress"].as_str().and_then(|address| address.rsplit_once(':'));
     eprintln!("== booting (about 2 min)");
-    let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?, s3.port)?, s3 };
+    let lab =
+        Lab { dev, machine: Machine::boot_worker(dir, master.context("the master has an address")?, s3.port)?, s3 };
     let run_all = || {
         lab.join()?;
         for (name, check) in checks::ALL.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
@@ -123,17 +126,26 @@ fn check(dev: &Dev, dir: &Path, names: &[&str]) -> Result<()> {
     })
 }
 
-/// Uses the release binary as it is.
-/// Runs the checks with these names, or else all.
+/// Runs the checks with these names, or else all, on the release binary as it is.
 pub(crate) fn run(names: &[&str]) -> Result<()> {
-    let known = checks::ALL.map(|(name, _)| name);
+    let of_worker = checks::ALL.map(|(name, _)| name);
+    let known = [&of_worker[..], &stock::PARTS.map(|(name, _)| name)].concat();
     if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
         bail!("{unknown:?} is not a check; the checks are {known:?}");
     }
-    setup::prepare(Purpose::Vm)?;
-    let dir = setup::new_temp_dir("vm")?;
-    let dev = Dev { dir: dir.join("cluster"), binary: crate::binary() };
-    let result = check(&dev, &dir, names);
-    let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
-    result.and(removed)
+    setup::prepare_local(Purpose::Vm)?;
+    let is_wanted = |name: &str| names.is_empty() || names.contains(&name);
+    if of_worker.into_iter().any(is_wanted) {
+        let dir = setup::new_temp_dir("vm")?;
+        let dev = Dev { dir: dir.join("cluster"), binary: crate::binary() };
+        let result = check(&dev, &dir, names);
+        let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
+        result.and(removed)?;
+    }
+    for (part, steps) in stock::PARTS.into_iter().filter(|(part, _)| is_wanted(part)) {
+        let dir = setup::new_temp_dir("vm")?;
+        let result = stock::run(&dir, part, steps);
+        result.and(std::fs::remove_dir_all(&dir).map_err(Into::into))?;
+    }
+    Ok(())
 }
