@@ -14,6 +14,12 @@ pub(super) const MASTER: &str = "10.0.2.100";
 pub(super) const S3: &str = "10.0.2.101:9000";
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) n_cpus: u32,
+    pub(super) memory_mib: u32,
+}
+
 /// The machine runs until this is dropped.
 pub(super) struct Machine {
     qemu: Child,
@@ -25,11 +31,15 @@ impl Machine {
     /// Boots a worker, which reaches an S3 server and a master. `master` is (host, port).
     pub(super) fn boot_worker(dir: &Path, master: (&str, &str), s3_port: u16) -> Result<Machine> {
         let forward = format!("guestfwd=tcp:{MASTER}:6443-cmd:busybox nc {} {}", master.0, master.1);
-        Machine::boot(dir, 1536, &format!("{forward},guestfwd=tcp:{S3}-cmd:busybox nc 127.0.0.1 {s3_port}"))
+        Machine::boot(
+            dir,
+            Size { n_cpus: 1, memory_mib: 1536 },
+            &format!("{forward},guestfwd=tcp:{S3}-cmd:busybox nc 127.0.0.1 {s3_port}"),
+        )
     }
 
     /// `forwards` has options of QEMU's user network. The kernel's log goes to `boot.log` in `dir`.
-    pub(super) fn boot(dir: &Path, memory_mib: u32, forwards: &str) -> Result<Machine> {
+    pub(super) fn boot(dir: &Path, Size { n_cpus, memory_mib }: Size, forwards: &str) -> Result<Machine> {
         let mut command = Command::new("qemu-system-x86_64");
         command.args([
             "-accel",
@@ -42,6 +52,7 @@ impl Machine {
             "none",
             "-nodefaults",
         ]);
+        command.args(["-smp", &n_cpus.to_string()]);
         command.args(["-kernel", "vmlinuz", "-initrd", "initrd.img"]);
         // At random addresses, QEMU would translate a program's code again for each process.
         let options = "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps";

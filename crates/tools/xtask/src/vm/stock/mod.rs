@@ -5,7 +5,7 @@
 
 mod steps;
 
-use super::machine::Machine;
+use super::machine::{Machine, Size};
 use super::{image, wait};
 use crate::dev::{http, output};
 use crate::{binary, older_versions, package, root, setup};
@@ -19,6 +19,8 @@ use steps::Step;
 pub(super) const PARTS: [(&str, &[Step]); 2] = [("first run", steps::FIRST_RUN), ("upgrades", steps::UPGRADES)];
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,systemd-resolved,dbus,apparmor,ufw,\
                         containerd,ca-certificates,curl,e2fsprogs,buildah,netavark,busybox-static,kubectl";
+/// A master has a high priority, so on one emulated CPU an unoptimized one starves the worker.
+const SIZE: Size = Size { n_cpus: 2, memory_mib: 3072 };
 const OLDER_LEVEL: u32 = 5;
 /// Installing Docker takes longest.
 const COMMAND_MAX: Duration = Duration::from_secs(900);
@@ -105,7 +107,7 @@ fn boot(dir: &Path) -> Result<Host> {
     let ports = [listeners[0].local_addr()?.port(), listeners[1].local_addr()?.port()];
     drop(listeners);
     let forwards = format!("hostfwd=tcp:127.0.0.1:{}-:80,hostfwd=tcp:127.0.0.1:{}-:{DOCKER_PORT}", ports[0], ports[1]);
-    Ok(Host { machine: Machine::boot(dir, 3072, &forwards)?, ports })
+    Ok(Host { machine: Machine::boot(dir, SIZE, &forwards)?, ports })
 }
 
 /// Runs one part, with its files in `dir`.
