@@ -145,7 +145,10 @@ pub(crate) fn run(names: &[&str]) -> Result<()> {
     for (part, steps) in stock::PARTS.into_iter().filter(|(part, _)| is_wanted(part)) {
         let dir = setup::new_temp_dir("vm")?;
         let result = stock::run(&dir, part, steps);
-        result.and(std::fs::remove_dir_all(&dir).map_err(Into::into))?;
+        let removed = std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()));
+        // A failed check matters more than a failed cleanup.
+        result?;
+        removed?;
     }
     Ok(())
 }
