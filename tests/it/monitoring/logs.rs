@@ -44,6 +44,25 @@ pub(super) fn a_search_returns_every_line_across_a_rotation(cluster: &Cluster) {
     cluster.ok(&["delete", "pod/talker-1", "pod/talker-2"]);
 }
 
+pub(super) fn a_new_namespace_lacks_the_logs_of_its_predecessor(cluster: &Cluster) {
+    let search = |scope: &[&str]| cluster.ok(&[&["logs", "--grep", "^said by the"], scope].concat());
+    let start = |name: &str| {
+        cluster.kubectl(&["create", "namespace", "reused"], "");
+        let mut pod = template(name, &format!("echo said by the {name} tenant; exec sleep 9999"));
+        pod["metadata"]["namespace"] = "reused".into();
+        cluster.put("Pod", name, pod);
+        cluster.wait("the tenant's line", PATIENCE, || search(&["-n", "reused"]).contains(name));
+    };
+    start("first");
+    // Creation times are in whole seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    cluster.kubectl(&["delete", "namespace", "reused"], "");
+    start("second");
+    assert_eq!(search(&["-n", "reused"]), "[second/c] said by the second tenant\n");
+    assert!(search(&["-A"]).contains("[reused/first/c] said by the first tenant"));
+    cluster.kubectl(&["delete", "namespace", "reused"], "");
+}
+
 pub(super) fn containers_can_be_attached_and_debugged(cluster: &Cluster) {
     let image = format!("--image={IMAGE}");
     let said =

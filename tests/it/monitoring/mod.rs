@@ -57,6 +57,7 @@ fn applications_are_scaled_monitored_and_debugged() {
         scope.spawn(|| autoscaling::replicas_follow_a_query(&cluster, &server));
         scope.spawn(|| kubelet::pages_and_logs_are_where_a_kubelet_has_them(&cluster));
         scope.spawn(|| logs::containers_can_be_attached_and_debugged(&cluster));
+        scope.spawn(|| logs::a_new_namespace_lacks_the_logs_of_its_predecessor(&cluster));
     });
     logs::a_search_returns_every_line_across_a_rotation(&cluster);
     dashboard::shows_and_changes_the_cluster(&cluster);

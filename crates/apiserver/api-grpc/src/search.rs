@@ -10,7 +10,7 @@ use futures::FutureExt;
 use metering::merge::{END, Merge};
 use objects::selector::Selector;
 use objects::views::{self};
-use objects::{Status, registry};
+use objects::{Key, Status, registry};
 use prost::Message;
 use protos::observe::{LogBatch, LogLine, SearchLogsRequest};
 use std::collections::BTreeSet;
@@ -41,6 +41,13 @@ fn nodes(front: &Front, request: &SearchLogsRequest, selector: &Selector) -> BTr
     nodes
 }
 
+/// Logs outlive their namespace. Its age lets a worker omit those of an earlier namespace of the same name.
+fn params(front: &Front, namespace: &str) -> Vec<(String, String)> {
+    let view = front.store.view();
+    let created = view.get(&Key::new(registry::NAMESPACE, "", namespace)).and_then(|record| record.header.created);
+    Vec::from_iter(created.map(|created| ("namespaceCreated".to_string(), created.rfc3339())))
+}
+
 struct Source {
     node: String,
     stream: Option<WorkerStream>,
@@ -51,7 +58,8 @@ struct Source {
 
 impl Source {
     async fn open(&mut self, front: &Front, request: &SearchLogsRequest) -> Result<(), String> {
-        let call = WorkerCall { node: self.node.clone(), what: "search".into(), ..WorkerCall::default() };
+        let params = params(front, &request.namespace);
+        let call = WorkerCall { node: self.node.clone(), what: "search".into(), params, ..WorkerCall::default() };
         let stream = front.workers.open(&call).await.map_err(|status| status.message)?;
         let data = SearchLogsRequest { since_ns: self.since_ns, ..request.clone() }.encode_to_vec().into();
         drop(stream.to_worker.send(Frame { channel: STDIN, data }).await);

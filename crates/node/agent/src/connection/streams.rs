@@ -34,7 +34,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
             transfers::serve(&shared.volumes, (&open.pod_uid, command), &sender, &mut incoming).await
         }
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
-        "search" => search(shared, &sender, &mut incoming).await,
+        "search" => search(shared, &open, &sender, &mut incoming).await,
         "metrics" => metrics(shared, &open, &sender).await,
         "portforward" | "proxy" => crate::network::dial::carry(&shared.network, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),
@@ -145,6 +145,7 @@ async fn metrics(shared: &Arc<Shared>, open: &pb::OpenStream, sender: &mpsc::Sen
 /// The first frame from the master is the encoded request.
 async fn search(
     shared: &Arc<Shared>,
+    open: &pb::OpenStream,
     sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Incoming<pb::Frame>,
 ) -> Result<(), Failed> {
@@ -156,7 +157,10 @@ async fn search(
     let slot =
         slot.ok_or_else(|| (500, "too many searches are running in this namespace; try again later".to_string()))?;
     let (shared, (out, mut batches)) = (shared.clone(), mpsc::channel(1));
-    let searching = tokio::task::spawn_blocking(move || (logs::search::run(&shared.logs, request, &out), slot).0);
+    let namespace_created = param(open, "namespaceCreated").and_then(objects::Timestamp::parse);
+    let searching = tokio::task::spawn_blocking(move || {
+        (logs::search::run(&shared.logs, request, namespace_created, &out), slot).0
+    });
     let forwarding = async {
         while let Some(batch) = batches.recv().await {
             drop(sender.send(batch).await);

@@ -3,12 +3,12 @@
 use super::State;
 use crate::assigned::paths;
 use objects::views::Pod;
-use objects::{Value, json};
+use objects::{Timestamp, Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// In the log directory of a deleted pod: its name, namespace and labels.
+/// In the log directory of a deleted pod: its name, namespace, labels and creation time.
 const MARKER: &str = "deleted.json";
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Of all deleted pods together. The namespace that has the most loses its oldest.
@@ -16,7 +16,12 @@ const PODS_MAX: u64 = 200;
 const BYTES_MAX: u64 = 256 << 20;
 
 fn identity(pod: Pod) -> Value {
-    json!({"metadata": {"namespace": pod.namespace(), "name": pod.name(), "labels": pod.metadata().labels()}})
+    json!({"metadata": {
+        "namespace": pod.namespace(),
+        "name": pod.name(),
+        "labels": pod.metadata().labels(),
+        "creationTimestamp": pod.metadata().creation_timestamp().map(Timestamp::rfc3339),
+    }})
 }
 
 pub(crate) fn is_retained(dir: &Path) -> bool {

@@ -5,6 +5,7 @@ use super::lines::Lines;
 use super::retention::{self, Log};
 use crate::connection::frames::STDOUT;
 use metering::merge::{END, Merge};
+use objects::Timestamp;
 use objects::selector::Selector;
 use objects::views::Pod;
 use prost::Message;
@@ -25,10 +26,17 @@ struct Search<'a> {
     state: &'a State,
     request: SearchLogsRequest,
     selector: Selector,
+    /// `None` in a search of all namespaces, or of one that does not exist.
+    namespace_created: Option<Timestamp>,
     /// A source that has ended is `None`.
     sources: Vec<Option<(PathBuf, Lines)>>,
     known: BTreeSet<PathBuf>,
     merge: Merge<LogLine>,
+}
+
+/// Both times come from the masters, so this node's clock does not matter. Logs kept by version 0.5 have no time.
+fn is_of_earlier_namespace(pod: Pod, namespace_created: Option<Timestamp>) -> bool {
+    pod.metadata().creation_timestamp().zip(namespace_created).is_some_and(|(pod, namespace)| pod < namespace)
 }
 
 impl Search<'_> {
@@ -38,6 +46,7 @@ impl Search<'_> {
         let is_any_or = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
         let is_selected = |pod: Pod| {
             is_any_or(&request.namespace, pod.namespace())
+                && !is_of_earlier_namespace(pod, self.namespace_created)
                 && is_any_or(&request.pod, pod.name())
                 && self.selector.matches(&crate::network::labels(&pod.tree()))
         };
@@ -102,11 +111,23 @@ fn send(mut lines: &[LogLine], watermark_ns: i64, out: &mpsc::Sender<Frame>) -> 
 }
 
 /// Runs on a thread of its own. A batch is sent at least every `POLL`, so the master can tell a slow search from a lost one.
-pub(crate) fn run(state: &State, request: SearchLogsRequest, out: &mpsc::Sender<Frame>) -> io::Result<()> {
+pub(crate) fn run(
+    state: &State,
+    request: SearchLogsRequest,
+    namespace_created: Option<Timestamp>,
+    out: &mpsc::Sender<Frame>,
+) -> io::Result<()> {
     let pattern = regex::bytes::Regex::new(&request.pattern).map_err(io::Error::other)?;
     let selector = Selector::parse(&request.label_selector).map_err(io::Error::other)?;
-    let mut search =
-        Search { state, request, selector, sources: Vec::new(), known: BTreeSet::new(), merge: Merge::default() };
+    let mut search = Search {
+        state,
+        request,
+        selector,
+        namespace_created,
+        sources: Vec::new(),
+        known: BTreeSet::new(),
+        merge: Merge::default(),
+    };
     loop {
         let horizon = if search.request.follow { state.options.now().0 * 1_000_000 - WRITE_DELAY_NS } else { END };
         search.discover()?;
@@ -130,5 +151,21 @@ pub(crate) fn run(state: &State, request: SearchLogsRequest, out: &mpsc::Sender<
             return Ok(());
         }
         std::thread::sleep(POLL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn a_pod_that_is_older_than_its_namespace_was_in_an_earlier_one() {
+        let created = Timestamp::parse("2030-01-01T00:00:05Z");
+        let pod = |time: &str| json!({"metadata": {"creationTimestamp": time}});
+        assert!(is_of_earlier_namespace(Pod::of(&pod("2030-01-01T00:00:04Z")), created));
+        assert!(!is_of_earlier_namespace(Pod::of(&pod("2030-01-01T00:00:05Z")), created));
+        assert!(!is_of_earlier_namespace(Pod::of(&pod("2030-01-01T00:00:04Z")), None));
+        assert!(!is_of_earlier_namespace(Pod::of(&json!({"metadata": {}})), created));
     }
 }
