@@ -55,7 +55,7 @@ fn a_cluster_is_filled_and_upgraded() {
         scope.spawn(|| login::tokens_and_plugins_log_in(&cluster));
     });
     site::archives_and_manifests_need_no_registry(&cluster);
-    upgrade::replaces_every_member_under_load(&cluster, &crate::cluster::binary(), 5);
+    upgrade::replaces_every_member_under_load(&cluster, &crate::cluster::binary(), 6);
 }
 
 #[test]
