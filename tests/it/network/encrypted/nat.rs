@@ -1,6 +1,6 @@
 //! Two workers with the same private address, each behind its own NAT.
 
-use super::{capture, continues, has_marker, open_between_pods, wait_for_paths};
+use super::{capture, continues, has_marker, open_between_pods, tunnel_status, wait_for_paths};
 use crate::network::hosts::mesh;
 use crate::network::lab::{Family, Lab, WEB, cluster_ips, is_ready};
 use crate::network::probe::{PATIENCE, check, eventually};
@@ -134,13 +134,23 @@ pub(super) fn a_narrow_path_gets_its_mtu(lab: &Lab) {
     transfer(lab);
 }
 
+/// Peers probe for 18 s after a packet. WireGuard renews a used session once, when it is 120 s old, and that handshake
+/// starts this time again.
 pub(super) fn idle_peers_send_nothing(lab: &Lab) {
-    eventually(Duration::from_secs(45), || {
+    let started = Instant::now();
+    eventually(Duration::from_secs(60), || {
         let n = capture(lab, || std::thread::sleep(Duration::from_secs(5)))
             .into_iter()
             .filter(|frame| is_tunnels(frame))
             .count();
-        if n == 0 { Ok(()) } else { Err(format!("{n} datagrams")) }
+        if n == 0 {
+            return Ok(());
+        }
+        let age = tunnel_status(lab, "worker-1")["peers"][0]["handshakeAgeSeconds"].as_u64().unwrap_or(u64::MAX);
+        let seen = format!("{n} datagrams, {age} s after the last handshake");
+        println!("{seen}");
+        assert!(age.min(started.elapsed().as_secs()) < 45, "{seen}");
+        Err(seen)
     });
     assert!(capture(lab, || transfer(lab)).iter().any(|frame| is_tunnels(frame)));
 }
