@@ -3,11 +3,14 @@
 use crate::setup::{cache, exists};
 use crate::{root, step};
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 const HOW_TO_SKIP: &str = "== RocksDB is compiled now. To skip that, press Ctrl-C, install micromamba \
     (https://mamba.readthedocs.io), and run this command again. It then uses conda-forge's build.";
+/// Larger groups compile faster, but need more memory and use fewer cores.
+const FILES_PER_UNIT: usize = 16;
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Library {
@@ -29,11 +32,21 @@ impl Library {
     }
 }
 
+/// How the compiler receives RocksDB's source files.
+#[derive(Clone, Copy, PartialEq)]
+enum Sources {
+    /// One at a time, as in RocksDB's releases.
+    Separate,
+    /// In groups, as in its `unity.a` target. Most of the compiler's time goes to headers, which a group reads only once.
+    Unity,
+}
+
 pub(crate) fn for_distribution() -> Result<Library> {
     if is_in_environment()? {
         return Ok(Library::FromEnvironment);
     }
-    compile("== Packages and benchmarks link RocksDB statically, so it is compiled now.").map(Library::Compiled)
+    compile("== Packages and benchmarks link RocksDB statically, so it is compiled now.", Sources::Separate)
+        .map(Library::Compiled)
 }
 
 /// conda-forge's library if it is in the cache or can be installed, and otherwise a compiled one.
@@ -49,14 +62,16 @@ pub(crate) fn for_this_host() -> Result<Library> {
         return Ok(Library::Conda(directory));
     }
     if !exists("micromamba") {
-        return compile(HOW_TO_SKIP).map(Library::Compiled);
+        return compile(HOW_TO_SKIP, Sources::Unity).map(Library::Compiled);
     }
     let mut install = Command::new("micromamba");
     // The other variant links a second jemalloc.
     install.args(["create", "-q", "-y", "-c", "conda-forge", &format!("rocksdb={version}=*default"), "-p"]).arg(prefix);
     match step("installing conda-forge's RocksDB", "seconds", &mut install) {
         Ok(()) => Ok(Library::Conda(directory)),
-        Err(error) => compile(&format!("== RocksDB is compiled now, because {error:#}")).map(Library::Compiled),
+        Err(error) => {
+            compile(&format!("== RocksDB is compiled now, because {error:#}"), Sources::Unity).map(Library::Compiled)
+        }
     }
 }
 
@@ -88,28 +103,36 @@ fn locked(name: &str) -> Result<String> {
 const CPU_FEATURES: &str = if cfg!(target_arch = "x86_64") { "-C target-feature=+sse4.2" } else { "" };
 
 /// Builds the static library, unless it is in the cache. `advice` is printed before a build.
-fn compile(advice: &str) -> Result<PathBuf> {
+fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
     let (bindings, sys) = (locked("rocksdb")?, locked("librocksdb-sys")?);
-    let directory = cache()?.join(format!("librocksdb-{sys}-crc"));
+    let (variant, takes) = match sources {
+        Sources::Separate => ("crc", "13 to 30 min on 2 cores"),
+        Sources::Unity => ("unity", "about 10 min on 2 cores"),
+    };
+    let directory = cache()?.join(format!("librocksdb-{sys}-{variant}"));
     if directory.join("librocksdb.a").exists() {
         return Ok(directory);
     }
     eprintln!("{advice}");
     // A separate package builds nothing else, and its separate directory lets an interrupted build continue.
-    let scratch = cache()?.join(format!("build-{sys}-crc"));
+    let scratch = cache()?.join(format!("build-{sys}-{variant}"));
     std::fs::create_dir_all(scratch.join("src"))?;
     std::fs::write(scratch.join("src/lib.rs"), "")?;
     let manifest = format!(
         "[package]\nname = \"rocksdb-once\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[dependencies]\n\
          rocksdb = {{ version = \"={bindings}\", default-features = false, features = [\"bindgen-runtime\"] }}\n\n[workspace]\n"
     );
-    std::fs::write(scratch.join("Cargo.toml"), manifest)?;
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    std::fs::write(scratch.join("Cargo.toml"), &manifest)?;
+    if sources == Sources::Unity {
+        write_unity_copy(&scratch.join("sys"))?;
+        std::fs::write(scratch.join("Cargo.toml"), manifest + "\n[patch.crates-io]\nlibrocksdb-sys.path = \"sys\"\n")?;
+    }
+    let mut command = cargo();
     command.args(["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]).arg(scratch.join("Cargo.toml"));
     command.arg("--target-dir").arg(scratch.join("target"));
     command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
     command.env("RUSTFLAGS", format!("{} {CPU_FEATURES}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
-    step("building RocksDB, once", "13 to 30 min on 2 cores", &mut command)?;
+    step("building RocksDB, once", takes, &mut command)?;
     let library = find(&scratch.join("target/release/build"))
         .context("the RocksDB build left no librocksdb.a; remove the cache directory and try again")?;
     std::fs::create_dir_all(&directory)?;
@@ -120,7 +143,63 @@ fn compile(advice: &str) -> Result<PathBuf> {
     Ok(directory)
 }
 
+fn cargo() -> Command {
+    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Copies the crate `librocksdb-sys`, and makes its build script compile groups of files. An existing copy is kept.
+fn write_unity_copy(copy: &Path) -> Result<()> {
+    if copy.exists() {
+        return Ok(());
+    }
+    let partial = copy.with_extension("partial");
+    step("copying RocksDB's source", "seconds", Command::new("cp").arg("-rT").arg(sys_source()?).arg(&partial))?;
+    let list = partial.join("rocksdb_lib_sources.txt");
+    let files = std::fs::read_to_string(&list).with_context(|| format!("reading {}", list.display()))?;
+    let mut names = Vec::new();
+    for (i, unit) in unity_units(&files).into_iter().enumerate() {
+        let name = format!("unity_{i}.cc");
+        std::fs::write(partial.join("rocksdb").join(&name), unit)?;
+        names.push(name);
+    }
+    std::fs::write(list, names.join("\n"))?;
+    Ok(std::fs::rename(partial, copy)?)
+}
+
+/// The directory of the locked version of `librocksdb-sys`, which Cargo downloads if necessary.
+fn sys_source() -> Result<PathBuf> {
+    let mut command = cargo();
+    command.args(["metadata", "--format-version=1", "--locked", "--filter-platform=host-tuple"]).current_dir(root());
+    let output = command.stderr(Stdio::inherit()).output().context("running cargo metadata")?;
+    ensure!(output.status.success(), "cargo metadata failed");
+    let metadata: Value = serde_json::from_slice(&output.stdout)?;
+    let package = metadata["packages"].as_array().into_iter().flatten().find(|one| one["name"] == "librocksdb-sys");
+    let directory = package.and_then(|package| Path::new(package["manifest_path"].as_str()?).parent());
+    Ok(directory.context("cargo metadata does not list librocksdb-sys")?.to_owned())
+}
+
+/// The text of each group, from a list of files.
+fn unity_units(files: &str) -> Vec<String> {
+    // The crate has its own version of this file.
+    let files = files.split_whitespace().filter(|file| *file != "util/build_version.cc");
+    let includes: Vec<String> = files.map(|file| format!("#include \"{file}\"\n")).collect();
+    includes.chunks(FILES_PER_UNIT).map(<[String]>::concat).collect()
+}
+
 fn find(builds: &Path) -> Option<PathBuf> {
     let entries = std::fs::read_dir(builds).ok()?.flatten();
     entries.map(|entry| entry.path().join("out/librocksdb.a")).find(|path| path.exists())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_units_include_each_file_once_and_in_order() {
+        let files: Vec<String> = (0..=FILES_PER_UNIT).map(|i| format!("db/{i}.cc")).collect();
+        let units = unity_units(&format!("util/build_version.cc\n{}\n", files.join("\n")));
+        assert_eq!(units.iter().map(|unit| unit.lines().count()).collect::<Vec<_>>(), [FILES_PER_UNIT, 1]);
+        assert_eq!(units.concat().replace("#include \"", "").replace("\"\n", " ").trim(), files.join(" "));
+    }
 }
