@@ -106,8 +106,8 @@ const CPU_FEATURES: &str = if cfg!(target_arch = "x86_64") { "-C target-feature=
 fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
     let (bindings, sys) = (locked("rocksdb")?, locked("librocksdb-sys")?);
     let (variant, takes) = match sources {
-        Sources::Separate => ("crc", "13 to 30 min on 2 cores"),
-        Sources::Unity => ("unity", "about 10 min on 2 cores"),
+        Sources::Separate => ("crc", "up to about 30 min on 2 cores"),
+        Sources::Unity => ("unity", "about 11 min on 2 cores"),
     };
     let directory = cache()?.join(format!("librocksdb-{sys}-{variant}"));
     if directory.join("librocksdb.a").exists() {
@@ -132,6 +132,8 @@ fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
     command.arg("--target-dir").arg(scratch.join("target"));
     command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
     command.env("RUSTFLAGS", format!("{} {CPU_FEATURES}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
+    // Cargo prints the compiler's warnings for a patched crate, and nobody here can act on them.
+    command.env("CXXFLAGS", format!("-w {}", std::env::var("CXXFLAGS").unwrap_or_default()).trim());
     step("building RocksDB, once", takes, &mut command)?;
     let library = find(&scratch.join("target/release/build"))
         .context("the RocksDB build left no librocksdb.a; remove the cache directory and try again")?;
