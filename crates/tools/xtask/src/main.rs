@@ -62,8 +62,8 @@ cargo xtask compare api|controllers|pods [--seed N] [--seconds N] ...
                             prints each difference as a case (10 min; `pods`
                             as root); `compare --help` lists its flags
 cargo xtask soak [-- FILTER]
-                            both tiers with all their repetitions, fresh seeds
-                            against Kubernetes, and `vm`
+                            both tiers with all their repetitions, the
+                            generators with fresh seeds, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
                             machine: cgroup v2, crun, NFS, quotas, a reboot (as root);
                             \"first run\" and upgrades follow the manual on a
@@ -128,9 +128,9 @@ cargo xtask package [--arch arm64]
 cargo xtask build           the release binary, with RocksDB from the cache
 
 The demo and the tests link conda-forge's RocksDB if micromamba is installed.
-Otherwise, and for packages and benchmarks, RocksDB is compiled once. If
-ROCKSDB_LIB_DIR is set, the library in that directory is linked instead: the
-shared one, or the static one if ROCKSDB_STATIC is set.";
+Otherwise, they compile it once. Packages and benchmarks compile their own,
+also once. If ROCKSDB_LIB_DIR is set, the library in that directory is linked
+instead: the shared one, or the static one if ROCKSDB_STATIC is set.";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -221,7 +221,7 @@ pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()>
     let mut command = cargo(setup);
     command.args(["build", "--release", "--workspace", "--locked"]);
     command.args(names.iter().flat_map(|name| ["--bin", name]));
-    let takes = "about 30 min the first time on 2 cores, seconds after";
+    let takes = "about 40 min the first time on 2 cores, seconds after";
     build_cache::guarded(&target_dir().join("release"), || step("the release build", takes, &mut command))
 }
 

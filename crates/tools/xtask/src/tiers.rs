@@ -15,17 +15,14 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
     | (package(xtask) & test(/^(demo|guide)::/))";
 
 /// Only `cargo xtask soak` runs these. They draw new seeds, so they can fail on unchanged code.
-const SOAK: &str = "binary_id(compare::it) & test(=fresh_seeds_agree)";
+const SOAK: &str = "test(/(^|::)fresh_seeds_/)";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
-    ("image-registry", "tests::generated::fresh_"),
     ("import", "compose::tests::generated::more_"),
-    ("mesh", "paths::tests::fresh_"),
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
-    ("sim", "fresh_seeds"),
     ("sim", "planted_faults"),
     ("sim", "statuses_reach_masters"),
     ("sim", "the_fixed_seeds"),
@@ -99,12 +96,12 @@ pub(crate) fn checks(has_clusters: bool) -> Stage {
 }
 
 pub(crate) fn logic() -> Stage {
-    let filterset = Some(format!("not ({DAEMONS} | {} | {})", all_checks(), all_long()));
+    let filterset = Some(format!("not ({DAEMONS} | {} | {} | {SOAK})", all_checks(), all_long()));
     Stage { name: "logic tests", takes: "3 min", profile: "logic", filterset }
 }
 
 pub(crate) fn clusters() -> Stage {
-    let filterset = Some(format!("({DAEMONS}) - ({} | {} | ({SOAK}))", all_checks(), all_long()));
+    let filterset = Some(format!("({DAEMONS}) - ({} | {} | {SOAK})", all_checks(), all_long()));
     Stage { name: "cluster tests", takes: "about 10 min", profile: "default", filterset }
 }
 
