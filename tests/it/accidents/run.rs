@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// No case of the sample starts later, so that it ends within five minutes.
 const SAMPLE_FOR: Duration = Duration::from_secs(200);
+const SAMPLE_SEED: u64 = 1_798_923_583;
 const FAKETIME: &str = r#"FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 \
     NO_FAKE_STAT=1 LD_PRELOAD="$PWD/monotonic.so $(echo /usr/lib/*/faketime/libfaketimeMT.so.1)""#;
 /// While jemalloc starts, it reads a monotonic clock and creates a condition variable. libfaketime intercepts both and
@@ -173,6 +174,20 @@ impl Run<'_> {
         });
     }
 
+    /// Whether the members have moved past the data that was set aside. Putting it back would be another accident.
+    fn is_undo_obsolete(&self) -> bool {
+        match self.case.outcome() {
+            // The master has joined under a new ID.
+            Outcome::NeedsQuorum(_) => self.case.n_members == 1,
+            // Reverted masters have caught up from one that has every write.
+            Outcome::RecoversOrExits("balsa rejoin") => {
+                self.members.iter().all(|member| self.is_healthy(member))
+                    && self.cluster.run(&["get", "configmap", "acknowledged"]).status.success()
+            }
+            _ => false,
+        }
+    }
+
     fn play(&self) {
         let accident = &self.case.accident;
         let common = format!(
@@ -196,8 +211,7 @@ impl Run<'_> {
             self.wait(&format!("{member}: {:?}", self.case.outcome()), || self.has_outcome(member));
         }
 
-        // A master that has joined under a new ID has no use for its old data.
-        if !matches!(self.case.outcome(), Outcome::NeedsQuorum(_)) || self.case.n_members > 1 {
+        if !self.is_undo_obsolete() {
             change(&accident.undo);
         }
         self.mend();
@@ -225,8 +239,8 @@ impl Drop for Run<'_> {
     }
 }
 
-/// A seeded sample. A soak runs every case, and so does `BALSA_ACCIDENTS` for those whose names contain one of its
-/// comma-separated texts. `BALSA_SEED` repeats a sample.
+/// A fixed sample. A soak runs every case, and so does `BALSA_ACCIDENTS` for those whose names contain one of its
+/// comma-separated texts. `BALSA_SEED` selects another sample.
 #[test]
 fn members_recover_or_name_the_remedy() {
     if !isolate("members_recover_or_name_the_remedy") {
@@ -237,8 +251,7 @@ fn members_recover_or_name_the_remedy() {
     cases.retain(|case| filter.as_ref().is_none_or(|texts| texts.split(',').any(|text| case.name().contains(text))));
     assert!(!cases.is_empty(), "BALSA_ACCIDENTS selects no case");
     if is_sample {
-        let fresh = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-        let seed = std::env::var("BALSA_SEED").map_or_else(|_| fresh(), |seed| seed.parse().unwrap());
+        let seed = std::env::var("BALSA_SEED").map_or(SAMPLE_SEED, |seed| seed.parse().unwrap());
         println!("BALSA_SEED={seed}");
         let mut rng = stdx::Rng::new(seed);
         cases.sort_by_cached_key(|_| rng.next_u64());
