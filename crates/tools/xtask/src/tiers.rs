@@ -41,6 +41,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "chaos::workers_die"),
     ("tests", "containment::"),
     ("tests", "dev::"),
+    ("tests", "ecosystem::"),
     ("tests", "failover::a_master_with_a_lost_disk"),
     ("tests", "faults::"),
     ("tests", "grpc::the_go_example"),
@@ -106,7 +107,7 @@ pub(crate) fn clusters() -> Stage {
 }
 
 pub(crate) fn long() -> Stage {
-    Stage { name: "the long tier", takes: "about 45 min", profile: "long", filterset: Some(all_long()) }
+    Stage { name: "the long tier", takes: "about 49 min", profile: "long", filterset: Some(all_long()) }
 }
 
 /// Every test, for a filter or a soak.
