@@ -132,7 +132,7 @@ fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
     command.arg("--target-dir").arg(scratch.join("target"));
     command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
     command.env("RUSTFLAGS", format!("{} {CPU_FEATURES}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
-    // Cargo prints the compiler's warnings for a patched crate, and nobody here can act on them.
+    // Suppress warnings in RocksDB's source, which Cargo prints for a patched crate.
     command.env("CXXFLAGS", format!("-w {}", std::env::var("CXXFLAGS").unwrap_or_default()).trim());
     step("building RocksDB, once", takes, &mut command)?;
     let library = find(&scratch.join("target/release/build"))
