@@ -1,12 +1,11 @@
-//! What the load balancer and ingress controllers share: the nodes that accept outside traffic, and who holds a port of
-//! the nodes' own addresses.
+//! What the load balancer and ingress controllers share: the nodes that accept outside traffic.
 
 use edge_config::ports::open_on;
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
-use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
+use objects::kinds::service::LOAD_BALANCER_CLASS;
 use objects::kinds::{ingress_class, node};
 use objects::views::{Service, ServiceType};
-use objects::{Key, Record, Timestamp, Value, registry};
+use objects::{Record, Timestamp, Value, registry};
 use state::{Event, View};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -75,17 +74,6 @@ pub(crate) fn is_ours(service: Service) -> bool {
 pub(crate) fn balanced(view: &View) -> impl Iterator<Item = (&Arc<Record>, Value)> {
     let candidates = view.list(registry::SERVICE, "", None).filter(|record| is_load_balancer(record));
     candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(Service::of(service)))
-}
-
-/// The Service that currently receives this port at the nodes' addresses. Of several, the oldest keeps it.
-pub(crate) fn service_on_port(view: &View, protocol: &str, port: i64) -> Option<Key> {
-    let holds = |service: Service| {
-        !service.status().load_balancer().ingress().is_empty()
-            && pool_addresses(&service.tree()).is_empty()
-            && service.spec().ports().iter().any(|one| one.port() == Some(port) && one.protocol() == protocol)
-    };
-    let holders = balanced(view).filter(|(_, service)| holds(Service::of(service)));
-    holders.map(|(record, _)| (record.header.created, &record.key)).min().map(|(_, key)| key.clone())
 }
 
 /// When the oldest Ingress that the workers serve was created.

@@ -159,7 +159,7 @@ fn problems(object: views::Ingress, view: &View) -> Vec<String> {
         problems.extend(secret_problem(find(registry::SECRET, name)).map(|why| format!("Secret {name:?} {why}")));
     }
     for port in INGRESS_PORTS {
-        let holder = exposure::service_on_port(view, "TCP", port);
+        let holder = super::held_ports::receiver(view, "TCP", port);
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
     let reading = edge_config::nginx::read(&object.tree(), view);

@@ -1,7 +1,7 @@
 //! Load balancer controller: gives each LoadBalancer Service an address from the pool and a node that announces it.
 //! Without a pool, a Service gets the addresses of the nodes.
 
-use crate::network::exposure::{self, INGRESS_PORTS};
+use crate::network::{exposure, held_ports};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
 use netplan::registration::Registration;
@@ -42,15 +42,12 @@ fn all_if(condition: bool, view: &View) -> Vec<Key> {
 fn frees_something(event: &Event) -> bool {
     let held = |record: &Record| {
         let service = record.value();
-        let ports = service::pool_addresses(&service)
-            .is_empty()
-            .then(|| views::Service::of(&service).spec().ports().to_value());
-        let has_address = !views::Service::of(&service).status().load_balancer().ingress().is_empty();
-        has_address.then(|| (service::pool_addresses(&service), ports))
+        let (addresses, ports) = (service::pool_addresses(&service), held_ports::of(views::Service::of(&service)));
+        (!addresses.is_empty() || !ports.is_empty()).then_some((addresses, ports))
     };
     versions(event).any(exposure::is_load_balancer) && {
         let (old, new) = (event.old.as_deref().and_then(held), event.new.as_deref().and_then(held));
-        old != new && (old.is_some() || new.is_some_and(|(_, ports)| ports.is_some()))
+        old != new && (old.is_some() || new.is_some_and(|(_, ports)| !ports.is_empty()))
     }
 }
 
@@ -66,9 +63,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         views::Service::edit(&mut service).metadata().annotations().members_mut().remove(ANNOUNCED_BY);
     }
     if exposure::is_ours(views::Service::of(&old)) {
+        let mut held = held_ports::Ports::new();
         let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, views::Service::of(&old), view));
         let addresses = match pool.is_empty() {
-            true => node_addresses(record, views::Service::of(&old), &nodes, view),
+            true => node_addresses(record, views::Service::of(&old), &nodes, view, &mut held),
             false => from_pool(views::Service::of(&old), &pool, view),
         };
         let addresses = addresses.unwrap_or_else(|why| {
@@ -81,6 +79,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         } else {
             json!({"ingress": entries})
         });
+        held_ports::record(&mut service, &held, context.now);
         if pool.is_empty() || addresses.is_empty() {
             service::remove_pool_condition(&mut service);
         } else {
@@ -172,27 +171,22 @@ fn from_pool(service: views::Service, pool: &[AddressRange], view: &View) -> Res
     Ok(addresses)
 }
 
-fn node_addresses(record: &Record, service: views::Service, nodes: &Nodes, view: &View) -> Result<Vec<IpAddr>, String> {
+/// Also sets the ports that the Service holds.
+fn node_addresses(
+    record: &Record,
+    service: views::Service,
+    nodes: &Nodes,
+    view: &View,
+    held: &mut held_ports::Ports,
+) -> Result<Vec<IpAddr>, String> {
     let remedy = "use another port, or set loadBalancerPool in the ConfigMap kube-system/balsa-network";
     if !service.spec().load_balancer_ip().is_empty() {
         return Err("spec.loadBalancerIP needs loadBalancerPool in the ConfigMap kube-system/balsa-network".into());
     }
-    for port in service.spec().ports() {
-        let (protocol, number) = (port.protocol(), port.port().unwrap_or(0));
-        let ingress_is_older =
-            || exposure::oldest_ingress(view).is_some_and(|created| Some(created) <= record.header.created);
-        let holder = match exposure::service_on_port(view, protocol, number) {
-            _ if protocol == "TCP" && objects::network::RESERVED_PORTS.contains(&number) => {
-                "SSH or the masters".to_string()
-            }
-            _ if protocol == "UDP" && number == i64::from(netplan::TUNNEL_PORT) => "the pod network".to_string(),
-            _ if protocol == "TCP" && INGRESS_PORTS.contains(&number) && ingress_is_older() => {
-                "the ingress proxy".into()
-            }
-            Some(other) if other != record.key => other.to_string(),
-            _ => continue,
-        };
-        return Err(format!("port {number}/{protocol} of the nodes' addresses is used by {holder}; {remedy}"));
+    let decision = held_ports::decide(record, service, view);
+    *held = decision.held;
+    if let Some(conflict) = decision.conflict {
+        return Err(format!("{conflict}; {remedy}"));
     }
     let families = Vec::from_iter(service.spec().ip_families());
     let addresses = nodes.iter().flat_map(|(_, addresses)| addresses).copied();

@@ -6,6 +6,7 @@ pub(crate) mod endpoints;
 pub(crate) mod exposure;
 pub(crate) mod gateway;
 mod gateway_service;
+mod held_ports;
 pub(crate) mod hosts;
 pub(crate) mod ingress;
 pub(crate) mod ingress_address;

@@ -212,6 +212,44 @@ fn without_a_pool_one_service_gets_a_port_of_the_nodes() {
 }
 
 #[test]
+fn a_waiting_service_does_not_take_port_80_when_an_ingress_is_replaced() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    let add_ingress = |cluster: &mut Cluster, name: &str| {
+        let spec = json!({"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}});
+        cluster.create(registry::INGRESS, json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec}));
+        Key::new(registry::INGRESS, "default", name)
+    };
+    let old = add_ingress(&mut cluster, "old");
+    let waiting = cluster.later(1_000).service("a", json!({"type": "LoadBalancer", "ports": [{"port": 80}]}));
+    let new = add_ingress(cluster.later(1_000), "new");
+    cluster.delete(&old, "");
+    assert_eq!(cluster.balanced_at(&waiting), [""; 0]);
+    cluster.delete(&new, "");
+    assert_eq!(cluster.balanced_at(&waiting), ["192.0.2.1"]);
+
+    // It now keeps the port, also while no node is ready.
+    add_ingress(cluster.later(1_000), "newest");
+    cluster.remove(&Key::new(registry::NODE, "", "n1"));
+    assert_eq!(cluster.balanced_at(&waiting), [""; 0]);
+    cluster.entry_node(2);
+    assert_eq!(cluster.balanced_at(&waiting), ["192.0.2.2"]);
+}
+
+#[test]
+fn an_older_service_does_not_take_a_port_by_an_update() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    let old = cluster.service("a", json!({"type": "LoadBalancer", "ports": [{"port": 81}]}));
+    let new = cluster.later(1_000).service("b", json!({"type": "LoadBalancer", "ports": [{"port": 82}]}));
+    cluster.settle().change(&old, |service| service["spec"]["ports"][0]["port"] = 82.into());
+    assert_eq!(cluster.balanced_at(&old), [""; 0]);
+    assert_eq!(cluster.balanced_at(&new), ["192.0.2.1"]);
+    cluster.change(&new, |service| service["spec"]["ports"][0]["port"] = 81.into());
+    assert_eq!([cluster.balanced_at(&old), cluster.balanced_at(&new)], [["192.0.2.1"]; 2]);
+}
+
+#[test]
 fn an_ingress_gets_the_addresses_of_the_workers_and_an_event_for_a_missing_backend() {
     let mut cluster = Cluster::with_services(json!({}));
     cluster.entry_node(1);

@@ -261,8 +261,12 @@ fn drop_obsolete(new: &mut Value, old: Service) {
 }
 
 pub fn remove_pool_condition(service: &mut Value) {
+    remove_condition(service, POOL_CONDITION);
+}
+
+pub fn remove_condition(service: &mut Value, ty: &str) {
     let mut conditions = Service::of(service).status().conditions().to_vec();
-    conditions.retain(|condition| Condition::of(condition).type_() != POOL_CONDITION);
+    conditions.retain(|condition| Condition::of(condition).type_() != ty);
     match conditions.is_empty() {
         true => Service::edit(service).status().conditions().remove(),
         false => Service::edit(service).status().conditions().set(conditions),
