@@ -302,13 +302,18 @@ fn save(file: &Path, envelope: &Envelope, with_images: bool, at: &Where, output:
         drop(std::fs::remove_file(&part));
     }
     drop(held);
-    match (saved?, output) {
+    let saved = saved?;
+    let n_incomplete = saved.1.as_ref().map_or(0, |summary| summary.incomplete.len());
+    match (saved, output) {
         ((n_bytes, None), _) => eprintln!("wrote {n_bytes} bytes; verify the stored copy with `balsa backup inspect`"),
         ((_, Some(summary)), Format::Json) => println!("{}", serde_json::to_string_pretty(&summary.json())?),
         ((_, Some(summary)), Format::Text) => {
             println!("saved {}: {}; cluster {}", file.display(), summary.line(), summary.manifest.cluster_id);
             summary.print_incomplete();
         }
+    }
+    if with_images && n_incomplete > 0 {
+        anyhow::bail!("the backup was saved, but it lacks layers of {n_incomplete} images; see `balsa image list -A`");
     }
     Ok(())
 }
