@@ -45,7 +45,7 @@ fn authorize_pod(view: &View, pod: &Record, repository: &Repository) -> Result<(
 pub(crate) fn authorize_node(view: &View, node: &str, uid: Option<&str>, repository: &Repository) -> Result<(), Error> {
     let mut result = Err(Error::Denied(format!("no pod on node {node} uses {repository}")));
     for pod in view.pods_of_node(node).filter(|pod| uid.is_none_or(|uid| pod.header.uid == uid)) {
-        if result.is_err() && images_in(pod).any(|image| image.repository == *repository) {
+        if result.is_err() && images_in(pod, view).any(|image| image.repository == *repository) {
             result = authorize_pod(view, pod, repository);
         }
     }

@@ -49,6 +49,12 @@ pub enum Error {
     RegistryFull,
     #[error("{} MiB must stay free on the master's disk (limits.registryKeepFree); {FREE_SPACE}, or free other space", .0 >> 20)]
     DiskFull(u64),
+    #[error(
+        "{} MiB must stay free on the disk of {master} (limits.registryKeepFree); push again to use another master, \
+         {FREE_SPACE}, or free other space",
+        .reserve >> 20
+    )]
+    MasterFull { master: String, reserve: u64 },
     #[error("too many {0} are in progress; try again")]
     Busy(&'static str),
     #[error("{0}")]
@@ -69,9 +75,11 @@ impl Error {
         match self {
             Error::Unauthenticated => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
             Error::Denied(_) => (StatusCode::FORBIDDEN, "DENIED"),
-            Error::ShareFull | Error::TooManyRecords | Error::RegistryFull | Error::DiskFull(_) => {
-                (StatusCode::PAYLOAD_TOO_LARGE, "DENIED")
-            }
+            Error::ShareFull
+            | Error::TooManyRecords
+            | Error::RegistryFull
+            | Error::DiskFull(_)
+            | Error::MasterFull { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "DENIED"),
             Error::Invalid(oci::Error::Digest) | Error::WrongDigest { .. } => {
                 (StatusCode::BAD_REQUEST, "DIGEST_INVALID")
             }

@@ -38,10 +38,18 @@ pub struct Member {
     pub is_voter: bool,
 }
 
+/// How clients reach this master.
+pub struct OwnNames {
+    /// The names and IP addresses in its certificate.
+    pub hosts: Vec<String>,
+    pub port: u16,
+}
+
 /// The membership, and requests to the other masters with this master's certificate.
 #[async_trait]
 pub trait Masters: Send + Sync + 'static {
     fn own_id(&self) -> u64;
+    fn own_names(&self, view: &state::View) -> OwnNames;
     fn members(&self) -> Vec<Member>;
     async fn send(&self, to: &Member, request: Request) -> std::io::Result<Response>;
 }

@@ -1,6 +1,10 @@
 //! What the object model knows of the built-in image registry. The crate `image-registry` implements it.
 
+use crate::Key;
 use crate::registry::{self, Kind};
+use crate::strategy::Objects;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The registry in an image's name.
 pub const DOMAIN: &str = "balsa.internal";
@@ -19,6 +23,48 @@ pub const RECORD: Kind = Kind {
     read_only: Some("images are pushed to the registry"),
     ..crate::kinds::claim::NODE_PORT_CLAIM
 };
+
+/// On a Secret: names of images, which the registry keeps as long as the Secret exists.
+pub const KEPT_IMAGES: &str = "balsa.dev/kept-images";
+
+/// The pods that can use an address in the name of an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum AddressScope {
+    /// Another registry can listen on that port of the host, so a tenant's push must not affect other namespaces.
+    Namespace,
+    Cluster,
+}
+
+/// The `ImageRecord` with the addresses to which the images of a namespace were pushed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct PushAddresses {
+    pub addresses: BTreeMap<String, AddressScope>,
+}
+
+impl PushAddresses {
+    pub fn key(namespace: &str) -> Key {
+        Key::new(registry::IMAGE_RECORD, namespace, "addresses")
+    }
+
+    /// `HOST[:PORT]`, as it is stored.
+    pub fn normalized(address: &str) -> String {
+        address.strip_suffix(":443").unwrap_or(address).to_ascii_lowercase()
+    }
+}
+
+/// The name under `DOMAIN` of an image that was pushed as `image`, for a pod of `namespace`.
+pub fn by_pushed_name(image: &str, namespace: &str, objects: &dyn Objects) -> Option<String> {
+    let (address, path) = image.split_once('/')?;
+    let (owner, _) = path.split_once('/')?;
+    // Any other first component is a user of Docker Hub.
+    if !address.contains(['.', ':']) && address != "localhost" {
+        return None;
+    }
+    let record = objects.get(&PushAddresses::key(owner))?;
+    let known = record.derived(|| record.decode::<PushAddresses>().unwrap_or_default());
+    let scope = *known.addresses.get(&PushAddresses::normalized(address))?;
+    if scope == AddressScope::Cluster || owner == namespace { Some(format!("{DOMAIN}/{path}")) } else { None }
+}
 
 /// Whether a host name is `DOMAIN` or below it. Such a name must not reach a DNS server outside the cluster.
 pub fn is_reserved_host(host: &str) -> bool {

@@ -32,6 +32,9 @@ pub struct ListedImage {
     pub pushed: String,
     /// The number of reachable masters that have its rarest layer. With 0, it cannot be pulled.
     pub copies: usize,
+    /// For an image without a tag: one of the objects of its namespace that keep it from being collected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_by: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ pub struct Descriptor {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {
     pub media_type: &'static str,
-    /// The configuration and then the layers of an image.
+    /// The configuration and then the layers of an image, or the entries of an index that are no manifests.
     pub blobs: Vec<Descriptor>,
     /// The manifests of an index.
     pub children: Vec<Descriptor>,
@@ -81,6 +81,11 @@ fn reject_variants(others: &Others, known: &[&str]) -> Result<(), Error> {
 }
 
 impl RawDescriptor {
+    /// containerd also reads the types of Docker's first schema.
+    fn may_be_manifest(&self) -> bool {
+        self.media_type.is_empty() || ["manifest", "index"].iter().any(|word| self.media_type.contains(word))
+    }
+
     fn checked(self, is_manifest: bool) -> Result<Descriptor, Error> {
         let RawDescriptor { media_type, digest, size, urls, others } = self;
         reject_variants(&others, &["mediaType", "digest", "size", "urls"])?;
@@ -95,6 +100,10 @@ impl RawDescriptor {
 }
 
 impl Manifest {
+    pub fn is_index(&self) -> bool {
+        [INDEX, DOCKER_INDEX].contains(&self.media_type)
+    }
+
     /// `content_type` is the request's, and can be empty.
     pub fn parse(bytes: &[u8], content_type: &str) -> Result<Manifest, Error> {
         let raw: RawManifest = serde_json::from_slice(bytes).map_err(|error| Error::Manifest(error.to_string()))?;
@@ -119,11 +128,14 @@ impl Manifest {
             return invalid("an image must have config and layers, and an index only manifests");
         }
         let artifact_type = raw.artifact_type.or_else(|| Some(raw.config.as_ref()?.media_type.clone()));
-        let blobs = raw.config.into_iter().chain(raw.layers.into_iter().flatten());
+        // The cache of BuildKit is an index of layers.
+        let (children, others): (Vec<_>, Vec<_>) =
+            raw.manifests.into_iter().flatten().partition(RawDescriptor::may_be_manifest);
+        let blobs = raw.config.into_iter().chain(raw.layers.into_iter().flatten()).chain(others);
         Ok(Manifest {
             media_type,
             blobs: blobs.map(|blob| blob.checked(false)).collect::<Result<_, _>>()?,
-            children: raw.manifests.into_iter().flatten().map(|child| child.checked(true)).collect::<Result<_, _>>()?,
+            children: children.into_iter().map(|child| child.checked(true)).collect::<Result<_, _>>()?,
             subject: raw.subject.map(|subject| subject.digest),
             artifact_type,
             annotations: raw.annotations.and_then(|all| serde_json::to_string(&all).ok()),

@@ -247,6 +247,10 @@ impl Cluster for ClusterService {
         // Builds before feature levels tell none, and know the first.
         let feature_level = feature_level.max(1);
         let member = Member { name, peer_addr, api_addr, feature_level };
+        if !request.replaces.is_empty() {
+            let remedy = "first run `balsa members remove --discard-layers`,";
+            images::require_other_copies(&self.images, &self.members(), &request.replaces, remedy).await?;
+        }
         let joiner = Joiner { id, member, learner: request.learner, replaces: request.replaces };
         self.changes.take_in(joiner).await.map_err(refused)?;
         Ok(Response::new(pb::AddMemberResponse {}))
@@ -273,7 +277,7 @@ impl Cluster for ClusterService {
             return leader.remove_member(images::removal(request, discards_layers)).await;
         }
         if !discards_layers {
-            images::require_other_copies(&self.images, &self.members(), &request.name).await?;
+            images::require_other_copies(&self.images, &self.members(), &request.name, images::DISCARD).await?;
         }
         let warning = self.changes.remove(&request.name).await.map_err(refused)?;
         Ok(Response::new(pb::RemoveMemberResponse { warning }))
@@ -288,7 +292,7 @@ impl Cluster for ClusterService {
             return leader.replace_member(images::removal(request, discards_layers)).await;
         }
         if !discards_layers {
-            images::require_other_copies(&self.images, &self.members(), &request.old).await?;
+            images::require_other_copies(&self.images, &self.members(), &request.old, images::DISCARD).await?;
         }
         let warning = self.changes.replace(&request.old, &request.new, request.force).await.map_err(refused)?;
         Ok(Response::new(pb::ReplaceMemberResponse { warning }))

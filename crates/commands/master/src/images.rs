@@ -18,8 +18,10 @@ use tonic::Status;
 
 /// Metadata of `RemoveMember` and `ReplaceMember`. A new field would break the programs that construct those requests.
 const DISCARD_LAYERS: &str = "balsa-discard-layers";
+pub(crate) const DISCARD: &str = "pass --discard-layers";
 
 struct Peers {
+    config: MasterConfig,
     node: Node,
     client: outbound::streaming::Client,
 }
@@ -28,6 +30,10 @@ struct Peers {
 impl Masters for Peers {
     fn own_id(&self) -> u64 {
         self.node.id()
+    }
+
+    fn own_names(&self, view: &state::View) -> image_registry::OwnNames {
+        image_registry::OwnNames { hosts: self.config.alt_names_in(view), port: self.config.api_port }
     }
 
     fn members(&self) -> Vec<Member> {
@@ -56,7 +62,11 @@ pub(crate) fn open(
         namespace_bytes: limits.registry_namespace_bytes()?,
         keep_free_bytes: limits.registry_keep_free_bytes()?,
     };
-    let peers = Peers { node: node.clone(), client: member::join::streaming_client(dir, authz::Role::Master) };
+    let peers = Peers {
+        config: config.clone(),
+        node: node.clone(),
+        client: member::join::streaming_client(dir, authz::Role::Master),
+    };
     Ok(Registry::open(front.clone(), Arc::new(peers), &dir.0, limits, threads.clone()))
 }
 
@@ -114,13 +124,14 @@ pub(crate) async fn require_other_copies(
     registry: &Registry,
     members: &[pb::Member],
     name: &str,
+    remedy: &str,
 ) -> Result<(), Status> {
     for member in members.iter().filter(|member| member.name == name || format!("{:x}", member.id) == name) {
         let images = registry.images_only_on(member.id).await.map_err(|error| Status::internal(error.to_string()))?;
         if let Some(first) = images.first() {
             return Err(Status::failed_precondition(format!(
                 "no reachable master other than {name} has all layers of {} images, such as {first}. Keep it running \
-                 until `balsa status` reports enough copies, or pass --discard-layers and push those images again",
+                 until `balsa status` reports enough copies, or {remedy} and push those images again",
                 images.len()
             )));
         }

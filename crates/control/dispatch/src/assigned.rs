@@ -180,7 +180,7 @@ impl Known {
             let wait = awaited
                 .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
             due.changed.push(pb::Assignment {
-                pod: json,
+                pod: crate::pushed_names::resolved(json, pod, view),
                 objects: objects.chain(tokens).chain(wait).collect(),
                 shared,
             });

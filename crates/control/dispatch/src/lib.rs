@@ -12,6 +12,7 @@ mod leases;
 mod liveness;
 mod networks;
 mod node_status;
+mod pushed_names;
 pub mod rehearsal;
 mod relay;
 mod router;

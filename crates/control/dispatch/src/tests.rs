@@ -86,6 +86,26 @@ fn due(assigned: &mut Assigned, cluster: &Cluster) -> String {
 }
 
 #[test]
+fn a_worker_gets_a_pushed_name_as_a_name_of_the_built_in_registry() {
+    let mut cluster = Cluster::default();
+    let addresses = json!({"addresses": {"m.test:6443": "Cluster", "localhost:5000": "Namespace"}});
+    for namespace in ["default", "other"] {
+        cluster.put(objects::images::PushAddresses::key(namespace), addresses.clone());
+    }
+    let cases = [
+        ("M.test:6443/other/web:1", "balsa.internal/other/web:1"),
+        ("localhost:5000/default/web", "balsa.internal/default/web"),
+        ("localhost:5000/other/web", "localhost:5000/other/web"),
+        ("m.test:6443/third/web", "m.test:6443/third/web"),
+    ];
+    let containers = |images: [&str; 4]| Value::from_iter(images.map(|image| json!({"image": image})));
+    cluster.put(pod("p"), json!({"spec": {"nodeName": "w1", "containers": containers(cases.map(|case| case.0))}}));
+    let issuer = crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) };
+    let sent: Value = serde_json::from_slice(&Assigned::new("w1").due(&cluster.view(), issuer).changed[0].pod).unwrap();
+    assert_eq!(sent["spec"]["containers"], containers(cases.map(|case| case.1)));
+}
+
+#[test]
 fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
     let mut cluster = Cluster::default();
     cluster.0.raise(4);

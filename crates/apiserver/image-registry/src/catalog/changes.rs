@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How long a push can pause without losing what it has sent or found. A hold is renewed after half of this.
 pub(crate) const HOLD_MS: i64 = 3_600_000;
 
+/// Builders use up to three levels. A node walks every path through the levels when it pulls.
+const NESTING_MAX: usize = 4;
+
 /// A manifest that a client has sent.
 pub(crate) struct Push {
     pub(crate) reference: Reference,
@@ -65,26 +68,33 @@ impl Contents {
     /// Fails unless the repository has all of them, as the manifest describes them.
     pub(crate) fn parts_of(&self, manifest: &Manifest) -> Result<Parts, Error> {
         let differs = |digest: Digest| oci::Error::Manifest(format!("{digest} has another size or mediaType"));
-        let (mut parts, mut pending) = (Parts::default(), vec![manifest]);
-        while let Some(manifest) = pending.pop() {
-            for blob in &manifest.blobs {
-                let layer = self.layers.get(&blob.digest).ok_or(Error::Incomplete(blob.digest))?;
-                if layer.size != blob.size {
-                    return Err(differs(blob.digest).into());
+        let (mut parts, mut level) = (Parts::default(), vec![manifest]);
+        for _ in 0..NESTING_MAX {
+            let mut children = BTreeMap::new();
+            for manifest in level {
+                for blob in &manifest.blobs {
+                    let layer = self.layers.get(&blob.digest).ok_or(Error::Incomplete(blob.digest))?;
+                    if layer.size != blob.size {
+                        return Err(differs(blob.digest).into());
+                    }
+                    parts.layers.insert(blob.digest, *layer);
                 }
-                parts.layers.insert(blob.digest, *layer);
+                for child in &manifest.children {
+                    let stored = self.manifests.get(&child.digest).ok_or(Error::Incomplete(child.digest))?;
+                    if stored.size != child.size || stored.manifest.media_type != child.media_type {
+                        return Err(differs(child.digest).into());
+                    }
+                    children.insert(child.digest, &*stored.manifest);
+                }
             }
-            for child in &manifest.children {
-                let stored = self.manifests.get(&child.digest).ok_or(Error::Incomplete(child.digest))?;
-                if stored.size != child.size || stored.manifest.media_type != child.media_type {
-                    return Err(differs(child.digest).into());
-                }
-                if parts.manifests.insert(child.digest) {
-                    pending.push(&stored.manifest);
-                }
+            if children.is_empty() {
+                return Ok(parts);
             }
+            parts.manifests.extend(children.keys());
+            level = children.into_values().collect();
         }
-        Ok(parts)
+        Err(oci::Error::Manifest(format!("manifests are nested more than {NESTING_MAX} deep; flatten the index"))
+            .into())
     }
 
     /// A tag ends a push and releases its holds, unless another push to the repository may share them.

@@ -101,7 +101,7 @@ impl Contents {
         }
         let listed = |reference: Reference, digest: Digest, pushed: Timestamp| {
             let (name, &Totals { bytes, copies }) = (repository.image(reference).to_string(), totals.get(&digest)?);
-            Some(ListedImage { name, digest, bytes, pushed: pushed.rfc3339(), copies })
+            Some(ListedImage { name, digest, bytes, pushed: pushed.rfc3339(), copies, kept_by: None })
         };
         let tagged = self.tags.iter().map(|(name, tag)| listed(Reference::Tag(name.clone()), tag.digest, tag.pushed));
         let untagged = self.manifests.iter().filter(|(digest, _)| !named.contains(digest));

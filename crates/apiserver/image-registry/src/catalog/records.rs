@@ -89,7 +89,7 @@ fn key(repository: &Repository, name: &Name) -> Key {
     Key::new(IMAGE_RECORD, &repository.namespace, &format!("{}@{rest}", repository.name))
 }
 
-/// `None` for the version.
+/// `None` for the version and the push addresses.
 pub(crate) fn repository_of(key: &Key) -> Option<Repository> {
     Some(Repository { namespace: key.namespace.to_string(), name: key.name.split_once('@')?.0.into() })
 }

@@ -3,7 +3,7 @@
 //! A custom resource can have a pod template anywhere, and an operator can get an image in a variable or an argument. So
 //! every occurrence of a name counts, in any field. That includes the digest that a pod's status reports for its tag.
 
-use objects::images::DOMAIN;
+use objects::images::{DOMAIN, KEPT_IMAGES, by_pushed_name};
 use objects::views::Json;
 use objects::{Key, KindId, Record, registry};
 use oci::{Image, Reference, Repository};
@@ -16,11 +16,15 @@ const NAME_BYTES_MAX: usize = 255 + 129 + 72;
 /// One of the objects that use each image.
 pub(crate) type Users = BTreeMap<Repository, BTreeMap<Reference, Key>>;
 
-pub(crate) fn images_in(record: &Record) -> impl Iterator<Item = Image> {
+pub(crate) fn images_in(record: &Record, view: &View) -> impl Iterator<Item = Image> + use<> {
     let mut images = Vec::new();
     record.view::<Json>().each_string(&mut |text| {
         if text.contains(DOMAIN) {
             images.extend(images_in_text(text));
+        } else if text.len() <= NAME_BYTES_MAX
+            && let Some(name) = by_pushed_name(text, &record.key.namespace, view)
+        {
+            images.extend(name.parse::<Image>());
         }
     });
     images.into_iter()
@@ -44,12 +48,14 @@ pub(crate) fn users(view: &View, is_wanted: impl Fn(&Repository) -> bool) -> Use
     let kinds = with_template.chain([registry::POD_TEMPLATE, registry::CONTROLLER_REVISION, registry::POD]);
     let first_custom = Key::new(KindId(KindId::CUSTOM.start), "", "");
     let mut users = Users::new();
-    for record in
-        kinds.flat_map(|kind| view.list(kind, "", None)).chain(view.state().records_after(Some(&first_custom)))
-    {
-        for image in images_in(record).filter(|image| is_wanted(&image.repository)) {
-            users.entry(image.repository).or_default().entry(image.reference).or_insert_with(|| record.key.clone());
-        }
+    let records =
+        kinds.flat_map(|kind| view.list(kind, "", None)).chain(view.state().records_after(Some(&first_custom)));
+    let named = records.flat_map(|record| images_in(record, view).map(move |image| (record, image)));
+    let kept = view.list(registry::SECRET, "", None).flat_map(|record| {
+        images_in_text(record.annotation(KEPT_IMAGES).unwrap_or("")).map(move |image| (record, image))
+    });
+    for (record, image) in named.chain(kept).filter(|(_, image)| is_wanted(&image.repository)) {
+        users.entry(image.repository).or_default().entry(image.reference).or_insert_with(|| record.key.clone());
     }
     users
 }

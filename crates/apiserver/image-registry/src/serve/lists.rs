@@ -3,12 +3,14 @@
 use super::{Call, json};
 use crate::access::authorize;
 use crate::catalog::Contents;
+use crate::catalog::references::users;
 use crate::{Catalog, Error, Registry};
 use axum::response::{IntoResponse, Response};
 use objects::{Value, json, registry};
-use oci::extension::Listing;
+use oci::extension::{ListedImage, Listing};
 use oci::manifest::INDEX;
-use oci::{Digest, Repository};
+use oci::{Digest, Image, Reference, Repository};
+use state::View;
 use std::collections::BTreeSet;
 
 /// Of one page, so that a response stays near the size of a manifest.
@@ -65,6 +67,25 @@ fn referrers(call: &Call, contents: &Contents, subject: Digest) -> Result<Respon
     Ok((link, filters, [("content-type", INDEX)], index.to_string()).into_response())
 }
 
+fn add_users(images: &mut [ListedImage], view: &View) {
+    let untagged = images.iter_mut().filter_map(|listed| match listed.name.parse::<Image>() {
+        Ok(image) if matches!(image.reference, Reference::Digest(_)) => Some((image, listed)),
+        _ => None,
+    });
+    let untagged = Vec::from_iter(untagged);
+    if untagged.is_empty() {
+        return;
+    }
+    let repositories = BTreeSet::from_iter(untagged.iter().map(|(image, _)| image.repository.clone()));
+    let users = users(view, |repository| repositories.contains(repository));
+    for (image, listed) in untagged {
+        let user = users.get(&image.repository).and_then(|used| used.get(&image.reference));
+        if let Some(user) = user.filter(|user| user.namespace == image.repository.namespace) {
+            listed.kept_by = Some(user.to_string());
+        }
+    }
+}
+
 impl Registry {
     pub(super) async fn list_tags(&self, call: &Call, repository: &Repository) -> Result<Response, Error> {
         let contents = self.contents(repository).await?;
@@ -114,6 +135,7 @@ impl Registry {
             images.sort_by(|a, b| a.name.cmp(&b.name));
             let has_more = images.len() > NAMES_MAX;
             images.truncate(NAMES_MAX);
+            add_users(&mut images, &view);
             Ok(json(&Listing { images, has_more, bytes: catalog.layers().values().sum(), bytes_max }))
         };
         self.compute(&namespace, list).await

@@ -1,5 +1,7 @@
 //! The registry's HTTP API: admits and authorizes a request, and passes it to its handler.
 
+mod addresses;
+mod delegation;
 mod layers;
 mod lists;
 mod manifests;

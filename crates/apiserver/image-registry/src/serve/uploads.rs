@@ -20,7 +20,7 @@ use turns::{Slot, Slots};
 /// Each has an open file. One namespace gets half.
 const UPLOADS_MAX: usize = 512;
 const IDLE_MAX: Duration = Duration::from_secs(600);
-const FORWARDED_MAX: Duration = Duration::from_secs(3_600);
+pub(super) const FORWARDED_MAX: Duration = Duration::from_secs(3_600);
 
 struct Upload {
     /// `None` once the upload has ended.
@@ -34,11 +34,13 @@ type Shared = Arc<tokio::sync::Mutex<Upload>>;
 pub(crate) struct Uploads {
     slots: Slots<String>,
     open: Mutex<BTreeMap<(Repository, String), Shared>>,
+    /// When an upload last did not fit on the disk.
+    pub(super) full_at: Mutex<Option<Instant>>,
 }
 
 impl Uploads {
     pub(crate) fn new() -> Uploads {
-        Uploads { slots: Slots::new(UPLOADS_MAX, 1), open: Mutex::default() }
+        Uploads { slots: Slots::new(UPLOADS_MAX, 1), open: Mutex::default(), full_at: Mutex::default() }
     }
 
     pub(super) fn any_to(&self, repository: &Repository) -> bool {
@@ -100,6 +102,9 @@ impl Registry {
         let slot = self.uploads.slots.try_take(repository.namespace.clone()).ok_or(Error::Busy("uploads"))?;
         let (files, namespace) = (self.files.clone(), repository.namespace.clone());
         let partial = blocking(move || Ok(Partial::create(&files, &namespace)?)).await?;
+        if let Some(response) = self.delegate(call, repository, &partial, body).await? {
+            return Ok(response);
+        }
         let mut upload = Upload { partial: Some(partial), used: Instant::now(), _slot: slot };
         if call.parameter("digest").is_some() {
             return self.finish(call, repository, &mut upload, body).await;
@@ -183,7 +188,8 @@ impl Registry {
         check_range(call, upload.partial.as_ref().ok_or(Error::NoUpload)?.size())?;
         let room = self.compute(&repository.namespace, || self.room_for_upload(&repository.namespace)).await?;
         let announced = content_length(&call.head.headers).unwrap_or(0);
-        let (partial, end) = upload.partial.take().ok_or(Error::NoUpload)?.receive(body, announced, room).await?;
+        let received = upload.partial.take().ok_or(Error::NoUpload)?.receive(body, announced, room).await;
+        let (partial, end) = received.map_err(|error| self.note_failure(error))?;
         upload.partial = Some(partial);
         match end {
             End::Complete => Ok(()),

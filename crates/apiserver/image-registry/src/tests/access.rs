@@ -63,3 +63,36 @@ fn a_worker_pulls_with_the_rights_of_its_pods() {
     cluster.remove(binding);
     pull("n", Some("guest")).is(403, "");
 }
+
+#[test]
+fn only_an_address_of_the_master_names_an_image() {
+    let cluster = Cluster::new(1, LIMITS);
+    grant(&cluster, "b", &["*"], &[]);
+    for address in ["m.test:6443", "[fd00::1]:6443", "m.test:5000", "docker.io"] {
+        let identity = Some(Identity::service_account("b", "ci"));
+        Client { identity, header: Some(("host", address)), ..cluster.at(1) }.push("b/web", "1", &["x"]);
+    }
+    Client { header: Some(("host", "m.test")), ..cluster.at(1) }.push("b/web", "1", &["x"]);
+    let view = cluster.front.store.view();
+    let users = |address: &str| {
+        let name = format!("{address}/b/web:1");
+        ["a", "b"].map(|namespace| objects::images::by_pushed_name(&name, namespace, &view).is_some())
+    };
+    assert_eq!(["m.test:6443", "[fd00::1]:6443", "m.test:443"].map(users), [[true; 2]; 3]);
+    assert_eq!(["m.test:5000", "docker.io"].map(users), [[false, true], [false; 2]]);
+}
+
+#[test]
+fn a_pushed_name_needs_the_same_grant() {
+    let cluster = Cluster::new(1, LIMITS);
+    Client { header: Some(("host", "m.test:6443")), ..cluster.at(1) }.push("a/web", "1", &["x"]);
+    let spec = json!({"nodeName": "w", "serviceAccountName": "ci", "containers": [{"image": "m.test:6443/a/web:1"}]});
+    cluster.create(registry::POD, "b", "p", json!({"spec": spec}));
+    let check = || {
+        let repository = "a/web".parse().unwrap();
+        crate::access::authorize_node(&cluster.front.store.view(), "w", Some("p"), &repository)
+    };
+    assert!(check().unwrap_err().to_string().contains("b/ci may not pull"));
+    grant(&cluster, "a", &["get"], &[]);
+    check().unwrap();
+}

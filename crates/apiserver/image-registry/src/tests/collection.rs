@@ -84,3 +84,17 @@ fn the_space_of_a_failed_push_is_freed_on_request() {
     client.send("POST", "_balsa/prune?namespace=a&unfinished=true", "").is(200, "");
     assert_eq!(cluster.files(1), ["b/web", "half", "tagged"]);
 }
+
+#[test]
+fn a_secret_and_a_pushed_name_keep_an_image() {
+    let cluster = Cluster::new(1, LIMITS);
+    let client = Client { header: Some(("host", "m.test:6443")), ..cluster.at(1) };
+    let [first, second, _, _] = ["1", "2", "3", "4"].map(|layer| client.push("a/web", "latest", &[layer]));
+    let metadata = json!({"annotations": {objects::images::KEPT_IMAGES: format!("balsa.internal/a/web@{first}")}});
+    let object = objects::record::encode(&json!({"metadata": metadata}));
+    cluster.apply(Op::Create { key: Key::new(registry::SECRET, "a", "release"), object });
+    cluster.create(registry::REPLICA_SET, "a", "old", json!({"image": format!("m.test:6443/a/web:latest@{second}")}));
+    client.prune();
+    assert_eq!(["1", "2", "3"].map(|layer| client.layer("GET", "a/web", layer).code), [200, 200, 404]);
+    client.send("GET", "_balsa/images?namespace=a", "").is(200, "release").is(200, "old");
+}

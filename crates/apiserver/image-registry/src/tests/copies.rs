@@ -68,3 +68,20 @@ fn a_truncated_file_does_not_count_as_a_copy() {
     cluster.run(cluster.master(2).tidy(std::time::Instant::now()));
     assert_eq!(health(&cluster, 1), (1, 0));
 }
+
+#[test]
+fn a_full_master_passes_uploads_to_the_others() {
+    let mut cluster = Cluster::new(3, LIMITS);
+    cluster.limits.keep_free_bytes = Some(u64::MAX / 2);
+    cluster.start(1);
+    let full = cluster.at(1);
+    let upload = full.send("POST", "a/web/blobs/uploads/", "").is(202, "").location();
+    full.send("PATCH", &upload, "chunked").is(202, "");
+    full.send("PUT", &format!("{upload}?digest={}", digest("chunked")), "").is(201, "");
+    full.upload("a/web", "whole").is(201, "");
+    full.put("a/web", "1", &manifest(&["chunked", "whole"])).is(201, "");
+    full.layer("GET", "a/web", "whole").is(200, "whole");
+    cluster.start(2);
+    cluster.start(3);
+    cluster.at(1).upload("a/web", "more").is(413, "must stay free on the disk of m1");
+}

@@ -35,6 +35,10 @@ impl Masters for Link {
         self.0
     }
 
+    fn own_names(&self, _: &state::View) -> crate::OwnNames {
+        crate::OwnNames { hosts: vec!["m.test".into(), "fd00::1".into()], port: 6443 }
+    }
+
     fn members(&self) -> Vec<Member> {
         self.1
             .lock()

@@ -92,3 +92,30 @@ fn tags_are_listed_in_pages() {
     assert_eq!(first.headers["link"], "</v2/a/web/tags/list?n=2&last=2>; rel=\"next\"");
     assert!(!client.send("GET", "a/web/tags/list?n=2&last=2", "").is(200, r#"["3"]"#).headers.contains_key("link"));
 }
+
+#[test]
+fn an_index_can_list_layers_as_the_cache_of_buildkit_does() {
+    let entry = json!({"mediaType": "application/vnd.buildkit.cacheconfig.v0", "digest": digest("x"), "size": 1});
+    let cache = json!({"schemaVersion": 2, "mediaType": oci::manifest::INDEX, "manifests": [entry]}).to_string();
+    let cluster = Cluster::new(1, LIMITS);
+    cluster.at(1).put("a/cache", "1", &cache).is(400, "MANIFEST_BLOB_UNKNOWN");
+    cluster.at(1).upload("a/cache", "x").is(201, "");
+    cluster.at(1).put("a/cache", "1", &cache).is(201, "");
+    cluster.at(1).prune();
+    cluster.at(1).layer("GET", "a/cache", "x").is(200, "x");
+    Cluster::at_level(5, 1, LIMITS).at(1).put("a/cache", "1", &cache).is(400, "image-manifest=true");
+}
+
+#[test]
+fn indexes_have_a_limited_depth() {
+    let cluster = Cluster::new(1, LIMITS);
+    cluster.at(1).push("a/web", "1", &["x"]);
+    let mut inner = index(&manifest(&["x"]));
+    let codes = [(); 4].map(|()| {
+        let code = cluster.at(1).put("a/web", "1", &inner).code;
+        let child = json!({"mediaType": oci::manifest::INDEX, "digest": digest(&inner), "size": inner.len()});
+        inner = json!({"schemaVersion": 2, "mediaType": oci::manifest::INDEX, "manifests": [child]}).to_string();
+        code
+    });
+    assert_eq!(codes, [201, 201, 201, 400]);
+}

@@ -102,12 +102,22 @@ impl Selection {
             return Ok(());
         }
         let mut rows = vec![["IMAGE", "DIGEST", "SIZE", "COPIES", "AGE"].map(String::from).to_vec()];
+        let mut causes = Vec::new();
         for image in listing.images {
+            if let (0, Some(user)) = (image.copies, &image.kept_by) {
+                causes.push(format!("{} lacks layers, and stays because {user} uses it.", image.name));
+            }
             let copies = if image.copies == 0 { "MISSING".into() } else { image.copies.to_string() };
             let age = objects::time::age(Some(&image.pushed), cli_support::now());
             rows.push(vec![image.name, format!("{:.12}", image.digest.hex()), size(image.bytes), copies, age]);
         }
         user::print_table(&rows);
+        if !causes.is_empty() {
+            println!(
+                "{}\n`balsa app prune -n NAMESPACE` drops such old revisions of a deployed project.",
+                causes.join("\n")
+            );
+        }
         eprintln!("The layers use {} of {}.", size(listing.bytes), size(listing.bytes_max));
         Ok(())
     }
