@@ -7,6 +7,7 @@ mod placement;
 mod search;
 mod status;
 mod streams;
+mod trial;
 mod usage;
 
 #[cfg(test)]

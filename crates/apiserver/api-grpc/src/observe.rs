@@ -49,6 +49,13 @@ impl Observe for ObserveService {
             .map_err(|status| to_tonic(&status))
     }
 
+    async fn try_pod(&self, raw: tonic::Request<pb::TryPodRequest>) -> Result<Response<pb::TryPodResponse>, Status> {
+        crate::trial::try_pod(&self.front, sender_to("TryPod", &raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
     async fn usage(&self, raw: tonic::Request<pb::UsageRequest>) -> Result<Response<pb::UsageResponse>, Status> {
         crate::usage::usage(&self.front, &sender_to("Usage", &raw)?, raw.into_inner())
             .await

@@ -8,10 +8,12 @@ use objects::{Key, Kind, KindId, Status, Value, ValueExt, json, registry};
 use protos::observe as pb;
 use scheduler::{Decision, Model};
 use state::{LeaderId, Op, State, Txn, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stdx::contain::{self, Unit};
 
 const PODS_MAX: usize = 10_000;
+/// For a caller that may plan only in its own namespace.
+const TENANT_PODS_MAX: usize = 1_000;
 /// The kinds, other than workloads, that can change where a pod goes.
 const CONTEXT: [KindId; 11] = [
     registry::NAMESPACE,
@@ -99,6 +101,7 @@ struct Rehearsal<'a> {
     state: State,
     context: api::Context<'a>,
     pods: Vec<Key>,
+    pods_max: usize,
     /// Whether a mutating webhook would be called for one of the pods.
     has_webhooks: bool,
 }
@@ -118,6 +121,17 @@ impl Rehearsal<'_> {
             .inspect(|record| self.apply(Op::Delete { key: key.clone(), assumed: record.header.revision }));
     }
 
+    /// A quota's status still counts the pods that the plan replaces. The total is checked after all objects are added.
+    fn clear_quota_usage(&mut self, namespace: &str) {
+        for quota in api::quota::of_namespace(namespace, &self.view()) {
+            let mut nothing = objects::kinds::quota::amounts_of(quota.view::<ResourceQuota>().spec().hard());
+            nothing.values_mut().for_each(|amount| *amount = 0);
+            let mut draft = quota.draft::<ResourceQuota>();
+            draft.edit().status().set(api::quota::status(quota, &nothing));
+            self.apply(Op::Update { key: quota.key.clone(), assumed: quota.header.revision, object: draft.encode() });
+        }
+    }
+
     /// Adds an object in the place of the one of its name, and returns it with its defaults.
     fn put(&mut self, kind: &'static Kind, object: Value) -> Result<(Key, Value), Status> {
         self.remove(&Key::new(kind.id, Object::of(&object).namespace(), Object::of(&object).name()));
@@ -132,8 +146,8 @@ impl Rehearsal<'_> {
     }
 
     fn add_pod(&mut self, pod: Value) -> Result<(), Status> {
-        if self.pods.len() == PODS_MAX {
-            return Err(Status::bad_request(format!("a plan can have at most {PODS_MAX} pods")).at("objects"));
+        if self.pods.len() == self.pods_max {
+            return Err(Status::bad_request(format!("a plan can have at most {} pods", self.pods_max)).at("objects"));
         }
         let kind = registry::must(registry::POD);
         self.has_webhooks = self.has_webhooks || api::predict::has_mutating_webhook(&pod, kind, &self.view());
@@ -232,14 +246,60 @@ fn on_named_node(model: &mut Model, key: &Key, node: &str) -> pb::Placement {
     pb::Placement { message, ..Default::default() }
 }
 
-fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Result<pb::PlanResponse, Status> {
-    let (mut rehearsal, mut warnings) =
-        (Rehearsal { state: view.state().clone(), context, pods: Vec::new(), has_webhooks: false }, Vec::new());
+/// Fails if the plan raises the usage of a resource above its quota.
+fn check_quotas(before: &View, after: &View, pods: &[Key]) -> Result<(), Status> {
+    for namespace in BTreeSet::from_iter(pods.iter().map(|pod| &pod.namespace)) {
+        for quota in api::quota::of_namespace(namespace, after) {
+            let hard = objects::kinds::quota::amounts_of(quota.view::<ResourceQuota>().spec().hard());
+            let earlier = api::quota::used(quota, before);
+            for (name, amount) in &api::quota::used(quota, after) {
+                if Some(amount) > hard.get(name) && Some(amount) > earlier.get(name) {
+                    let why = format!(
+                        "exceeded quota: the pods need more {name} than ResourceQuota {} allows",
+                        quota.key.name
+                    );
+                    return Err(Status::forbidden(registry::must(registry::POD), "", &why));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A tenant learns no more than it would from creating the objects.
+fn require_own(objects: &[(&'static Kind, Value)], namespace: &str) -> Result<(), Status> {
+    for (kind, object) in objects {
+        let is_context = CONTEXT.contains(&kind.id) && kind.id != registry::PERSISTENT_VOLUME_CLAIM;
+        if is_context || Object::of(object).namespace() != namespace {
+            let why = format!(
+                "without the right to list all nodes and pods, only the workloads and claims of the namespace {namespace} can be planned"
+            );
+            return Err(Status::forbidden(kind, Object::of(object).name(), &why));
+        }
+    }
+    Ok(())
+}
+
+fn rehearse(
+    view: &View,
+    request: &pb::PlanRequest,
+    is_tenant: bool,
+    context: api::Context,
+) -> Result<pb::PlanResponse, Status> {
+    let (pods_max, mut warnings) = (if is_tenant { TENANT_PODS_MAX } else { PODS_MAX }, Vec::new());
+    let mut rehearsal =
+        Rehearsal { state: view.state().clone(), context, pods: Vec::new(), pods_max, has_webhooks: false };
     let mut objects: Vec<_> = request
         .objects
         .iter()
         .filter_map(|json| parse(json, &request.namespace).transpose())
         .collect::<Result<_, _>>()?;
+    if is_tenant {
+        require_own(&objects, &request.namespace)?;
+    }
+    for namespace in BTreeSet::from_iter(objects.iter().map(|(_, object)| Object::of(object).namespace())) {
+        rehearsal.clear_quota_usage(namespace);
+    }
     objects.sort_by_key(|(kind, _)| CONTEXT.iter().position(|id| *id == kind.id).unwrap_or(CONTEXT.len()));
     for (kind, object) in objects {
         let key = Key::new(kind.id, Object::of(&object).namespace(), Object::of(&object).name());
@@ -260,20 +320,9 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     if rehearsal.has_webhooks {
         warnings.push("a mutating webhook matches these pods, and its changes are not predicted".into());
     }
+    check_quotas(view, &rehearsal.view(), &rehearsal.pods)?;
     let (view, mut model, mut outcomes) = (rehearsal.view(), Model::default(), BTreeMap::new());
     model.sync(&view);
-    for quota in view.list(registry::RESOURCE_QUOTA, "", None) {
-        let (hard, used) = (quota.view::<ResourceQuota>().spec().hard(), api::quota::used(quota, &view));
-        let is_exceeded = |name: &str, amount: i64| {
-            objects::kinds::quota::amounts_of(hard).get(name).is_some_and(|hard| amount > *hard)
-        };
-        if rehearsal.pods.iter().any(|pod| pod.namespace == quota.key.namespace)
-            && let Some((name, _)) = used.iter().find(|(name, amount)| is_exceeded(name, **amount))
-        {
-            let why = format!("exceeded quota: the pods need more {name} than ResourceQuota {} allows", quota.key.name);
-            return Err(Status::forbidden(registry::must(registry::POD), "", &why));
-        }
-    }
     // A pod can wait for one that is placed after it.
     for _ in 0..4 {
         for decision in scheduler::place(&mut model, usize::MAX) {
@@ -283,9 +332,8 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
                 Decision::BindTogether(all) => outcomes.extend(all.into_iter().map(|(pod, node)| (pod, on(node)))),
                 Decision::Preempt { pod, node, victims, .. } => {
                     let placement = outcomes.entry(pod).or_default();
-                    placement
-                        .victims
-                        .extend(victims.iter().map(|victim| format!("{}/{}", victim.namespace, victim.name)));
+                    let shown = victims.iter().filter(|victim| !is_tenant || victim.namespace == request.namespace);
+                    placement.victims.extend(shown.map(|victim| format!("{}/{}", victim.namespace, victim.name)));
                     (placement.node, placement.message) = (node, String::new());
                 }
                 Decision::Unschedulable { pod, message } => {
@@ -319,9 +367,15 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
 }
 
 pub(crate) async fn plan(front: &Front, sender: &Sender, request: pb::PlanRequest) -> Result<pb::PlanResponse, Status> {
-    ["nodes", "pods", "limitranges", "resourcequotas"]
+    let sees_all = ["nodes", "pods", "limitranges", "resourcequotas"]
         .iter()
-        .try_for_each(|resource| may_list(front, sender, resource))?;
+        .try_for_each(|resource| may_list(front, sender, resource));
+    let is_tenant = sees_all.is_err();
+    let own =
+        Attributes { verb: "create", resource: "pods".into(), namespace: &request.namespace, ..Attributes::default() };
+    if is_tenant && front.authorize_read((&sender.0, &sender.1), &own).is_err() {
+        sees_all?;
+    }
     let (now, mut rng) = (front.now(), front.rng());
-    compute(front, sender, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
+    compute(front, sender, move |view| rehearse(&view, &request, is_tenant, api::Context { now, rng: &mut rng })).await
 }

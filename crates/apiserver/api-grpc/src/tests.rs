@@ -1,5 +1,7 @@
 //! The face over its real wire, on an in-memory store.
 
+mod predictions;
+
 use crate::{ObjectsService, ObserveService};
 use async_trait::async_trait;
 use authz::Identity;
@@ -39,7 +41,11 @@ impl Face {
     }
 
     async fn of(caller: Identity) -> Face {
-        let front = Front::new(MemoryProposer::store(), Arc::new(NoWorkers), Arc::new(|| NOW), 1);
+        Face::on(MemoryProposer::store(), caller).await
+    }
+
+    async fn on(store: Store, caller: Identity) -> Face {
+        let front = Front::new(store, Arc::new(NoWorkers), Arc::new(|| NOW), 1);
         let namespace = json!({"metadata": {"name": "default", "uid": "ns"}});
         let key = Key::new(registry::NAMESPACE, "", "default");
         let op = Op::Create { key, object: record::encode(&namespace) };

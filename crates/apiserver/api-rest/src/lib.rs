@@ -438,6 +438,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         }
     };
     Ok(Options {
+        skips_quota: false,
         label_selector: get("labelSelector").into(),
         field_selector: get("fieldSelector").into(),
         resource_version: number("resourceVersion")?,

@@ -72,7 +72,7 @@ pub struct WorkerCall {
     pub pod: String,
     pub uid: String,
     pub container: String,
-    /// `log`, `search`, `exec`, `attach`, `portforward`, `proxy` or `metrics`.
+    /// `log`, `search`, `exec`, `attach`, `portforward`, `proxy`, `metrics` or `image`.
     pub what: String,
     pub params: Vec<(String, String)>,
     /// The request that asked for the stream, whose authorization must last. `None` for the masters' own streams.

@@ -127,6 +127,8 @@ pub struct Options {
     pub continue_token: String,
     pub timeout_seconds: Option<u64>,
     pub dry_run: bool,
+    /// For a dry run of a pod that would replace another. No client can set it.
+    pub skips_quota: bool,
     /// `Strict`, `Warn` or `Ignore`.
     pub field_validation: String,
     pub grace_period_seconds: Option<i64>,

@@ -8,6 +8,11 @@ use serde::{Deserialize, Serialize};
 pub const USER: &str = "balsa.dev/user";
 /// On a pod: the volumes that get the image's files while they are empty, separated by commas.
 pub const FILL_FROM_IMAGE: &str = "balsa.dev/fill-from-image";
+/// On a pod: a JSON object with the image whose files each of these volumes gets while it is empty. The images must be in
+/// the built-in registry, in the pod's namespace.
+pub const FILL_FROM: &str = "balsa.dev/fill-from";
+/// The directory of such an image that has the files.
+pub const FILES_DIRECTORY: &str = "/files";
 /// On a pod: the volume that holds each `VOLUME` of an image.
 pub const DECLARED_VOLUMES: &str = "balsa.dev/declared-volumes";
 /// The reason of the event for such a `VOLUME` in an `emptyDir`.

@@ -3,7 +3,7 @@
 //! A worker lists those that it has among its capabilities. The scheduler avoids a node that lacks one, and a pod that
 //! is bound to such a node anyway is kept from its worker.
 
-use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM_IMAGE, USER};
+use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM, FILL_FROM_IMAGE, USER};
 use crate::images::is_built_in;
 use crate::strategy::Objects;
 use crate::views::{Pod, RuntimeClass, VolumeMount};
@@ -26,6 +26,8 @@ pub enum Feature {
     VolumeDrivers,
     /// The annotations of `compose` that read the image.
     ImageContents,
+    /// A volume gets the files of an image that no container runs.
+    FileImages,
     /// The pod holds a claim for `balsa volume copy`.
     VolumeCopies,
     /// An image of the built-in registry.
@@ -50,6 +52,7 @@ impl Feature {
             Feature::StopSignal => "stop-signal".into(),
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::ImageContents => "image-contents".into(),
+            Feature::FileImages => "file-images".into(),
             Feature::VolumeCopies => "volume-copies".into(),
             Feature::BuiltInImages => "built-in-images".into(),
             Feature::Handler(name) => format!("handler/{name}").into(),
@@ -74,6 +77,9 @@ impl fmt::Display for Feature {
             }
             Feature::ImageContents => {
                 f.write_str("users and volumes from the image (needs a current worker with containerd)")
+            }
+            Feature::FileImages => {
+                f.write_str("volumes with the files of another image (needs a current worker with containerd)")
             }
             Feature::VolumeCopies => f.write_str("balsa volume copy (needs a current worker with containerd)"),
             Feature::BuiltInImages => f.write_str(
@@ -118,6 +124,7 @@ pub fn of_spec(pod: Pod) -> Vec<Feature> {
             Feature::ImageContents,
             [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| annotations.get(key).is_some()),
         ),
+        (Feature::FileImages, annotations.get(FILL_FROM).is_some()),
         (Feature::VolumeCopies, containers.iter().any(|container| container.image() == COPY_IMAGE)),
         (
             Feature::BuiltInImages,

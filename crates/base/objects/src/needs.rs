@@ -164,3 +164,11 @@ impl NodeChoice {
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(node, labels)))
     }
 }
+
+pub fn tolerates(spec: PodSpec, taint: crate::views::Taint) -> bool {
+    spec.tolerations().iter().any(|one| {
+        ["", taint.effect()].contains(&one.effect())
+            && ["", taint.key()].contains(&one.key())
+            && (one.operator() == "Exists" || one.value() == taint.value())
+    })
+}

@@ -205,6 +205,15 @@ pub enum AppArmor {
 pub struct Fill {
     pub volume: copy::confined::Volume,
     pub path: String,
+    /// `None` for the container's image.
+    pub image: Option<String>,
+}
+
+/// The configuration of an image, as its builder wrote it.
+#[derive(Clone, Debug, Default)]
+pub struct ImageConfig {
+    pub id: String,
+    pub json: Vec<u8>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -397,6 +406,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// The path of each `VOLUME` of an image that is present.
     async fn declared_volumes(&self, _image: &str) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
+    }
+    /// Of an image that is present.
+    async fn image_config(&self, _image: &str) -> Result<ImageConfig, Error> {
+        Err(Error::Failed("this runtime has no images".into()))
     }
     async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error>;
     /// A number that changes while any download makes progress.

@@ -297,7 +297,9 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
 
 /// Wraps a transaction, or answers at once for a dry run.
 fn propose(request: &Request, view: &View, mut txn: Txn, pending: Pending) -> Result<Step, Status> {
-    crate::quota::charge(&mut txn, view)?;
+    if !(request.options.dry_run && request.options.skips_quota) {
+        crate::quota::charge(&mut txn, view)?;
+    }
     if request.options.dry_run {
         let value = match (&pending.instead, &pending.written) {
             (Some(value), _) => value.clone(),

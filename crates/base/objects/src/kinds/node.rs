@@ -43,6 +43,8 @@ pub const CAPABILITY_VOLUME_DRIVERS: &str = "volume-drivers";
 pub const CAPABILITY_FENCING: &str = "fencing";
 /// The worker accepts ConfigMaps, Secrets and certificates by reference.
 pub const CAPABILITY_SHARING: &str = "shared-objects";
+/// The worker pulls and describes an image for `Observe.TryPod`.
+pub const CAPABILITY_IMAGE_CHECKS: &str = "image-checks";
 /// A cloud controller manager initializes the Node, and owns its addresses.
 pub const CAPABILITY_CLOUD: &str = "external-cloud-provider";
 /// On such a Node: the addresses that its worker has reported.

@@ -102,14 +102,6 @@ fn with_tolerations(mut template: Value) -> Value {
     template
 }
 
-fn tolerates(template: PodTemplateSpec, taint: Taint) -> bool {
-    template.spec().tolerations().iter().any(|one| {
-        ["", taint.effect()].contains(&one.effect())
-            && ["", taint.key()].contains(&one.key())
-            && (one.operator() == "Exists" || one.value() == taint.value())
-    })
-}
-
 /// The node that a pod is bound to or was created for.
 fn node_of(pod: &Record) -> String {
     let wanted = || pod.value().items(TERMS).first()?.pointer("/matchFields/0/values/0")?.as_str().map(String::from);
@@ -162,7 +154,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     for node in view.list(registry::NODE, "", None) {
         let repelled = taints(node)
             .into_iter()
-            .filter(|taint| !tolerates(PodTemplateSpec::of(&predicted), Taint::of(taint)))
+            .filter(|taint| !objects::needs::tolerates(PodTemplateSpec::of(&predicted).spec(), Taint::of(taint)))
             .map(|taint| Taint::of(&taint).effect().to_string())
             .collect::<Vec<_>>();
         let name = node.key.name.as_str();

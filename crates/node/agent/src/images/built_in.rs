@@ -57,7 +57,7 @@ fn may_use_cache(access: ImageAccess, start: Start) -> Result<bool, String> {
 }
 
 /// containerd also finds an image by its ID, or by a prefix of that.
-fn is_found_by_id(name: &str, cached: &Image) -> bool {
+pub(super) fn is_found_by_id(name: &str, cached: &Image) -> bool {
     cached.names.iter().any(|known| is_built_in(known))
         && !reference::asked_for(name).is_ok_and(|name| cached.names.contains(&name))
 }

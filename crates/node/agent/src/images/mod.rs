@@ -3,6 +3,7 @@
 pub(crate) mod built_in;
 pub(crate) mod logins;
 pub(crate) mod pull;
+pub(crate) mod trial;
 
 use crate::assigned::Pods;
 use crate::connection::events::Events;

@@ -277,6 +277,7 @@ pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, ha
         (Feature::SeLinux, runtime.selinux),
         (Feature::StopSignal, runtime.stop_signals),
         (Feature::ImageContents, runtime.copies),
+        (Feature::FileImages, runtime.copies && options.image_source.is_some()),
         (Feature::VolumeCopies, runtime.copies),
         (Feature::BuiltInImages, options.image_source.is_some()),
     ];
@@ -296,6 +297,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (volume_protocol::CAPABILITY, true),
         (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_SHARING, true),
+        (known::CAPABILITY_IMAGE_CHECKS, runtime.copies),
         (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
         (objects::settling::CAPABILITY, true),
         (objects::encryption::CAPABILITY, true),

@@ -3,12 +3,12 @@
 use crate::assigned::sources::{Missing, Sources};
 use crate::pod::{Task, environment};
 use crate::volumes::{self, claims, transfers};
-use objects::compose::{DECLARED_VOLUMES, FILL_FROM_IMAGE, UNKEPT_VOLUME, USER};
+use objects::compose::{DECLARED_VOLUMES, FILES_DIRECTORY, FILL_FROM, FILL_FROM_IMAGE, UNKEPT_VOLUME, USER};
 use objects::views::{Container, Pod, Volume};
 use objects::{Value, ValueExt, json};
 use runtime::copy::{Staging, has_data};
 use runtime::{ContainerSpec, Fill, Mount};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 const DECLARED_MAX: usize = 32;
@@ -22,6 +22,21 @@ pub(super) fn set_user(pod: &Value, container: &Value, spec: &mut ContainerSpec)
     // containerd resolves both parts of `USER:GROUP` in the image.
     spec.run_as_username = user.into();
     Ok(())
+}
+
+/// The image of each volume in `FILL_FROM`. A policy that restricts a pod's images does not see these, so they must be the
+/// namespace's own, as a ConfigMap is.
+pub(super) fn file_images(pod: &Value) -> Result<BTreeMap<String, String>, Missing> {
+    let Some(text) = pod.annotation(FILL_FROM) else { return Ok(BTreeMap::new()) };
+    let namespace = Pod::of(pod).namespace();
+    let is_own = |name: &String| name.parse::<oci::Image>().is_ok_and(|image| image.repository.namespace == namespace);
+    match serde_json::from_str::<BTreeMap<String, String>>(text) {
+        Ok(images) if images.len() <= DECLARED_MAX && images.values().all(is_own) => Ok(images),
+        _ => Err(format!(
+            "the annotation {FILL_FROM} must be a JSON object with up to {DECLARED_MAX} volumes, and for each an image \
+             below balsa.internal/{namespace}"
+        )),
+    }
 }
 
 /// A mount of `volume` for each declared path at which the container mounts nothing.
@@ -70,7 +85,7 @@ impl Task<'_> {
             return Ok(None);
         }
         let volume = transfers::volume(&mount.host, &self.volumes()).map_err(failed)?;
-        Ok(Some(Fill { volume, path: mount.container.clone() }))
+        Ok(Some(Fill { volume, path: mount.container.clone(), image: None }))
     }
 
     /// `spec.mounts` starts with the container's own mounts.
@@ -83,8 +98,16 @@ impl Task<'_> {
         let pod = &self.assignment.pod;
         let filled =
             BTreeSet::from_iter(pod.annotation(FILL_FROM_IMAGE).into_iter().flat_map(|names| names.split(',')));
+        let images = file_images(pod)?;
         for (asked, mount) in container.volume_mounts().iter().zip(&spec.mounts) {
-            if filled.contains(asked.name()) {
+            if let Some(image) = images.get(asked.name()) {
+                let fill = crate::tasks::blocking(|| self.fill(sources, asked.name(), mount))?;
+                spec.fills.extend(fill.map(|fill| Fill {
+                    path: FILES_DIRECTORY.into(),
+                    image: Some(image.clone()),
+                    ..fill
+                }));
+            } else if filled.contains(asked.name()) {
                 spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, asked.name(), mount))?);
             }
         }
@@ -119,6 +142,15 @@ mod tests {
         };
         assert_eq!([user(json!({}), None).unwrap(), user(json!({}), Some(7)).unwrap()], ["root", ""]);
         assert!(user(json!({"runAsNonRoot": true}), None).is_err());
+    }
+
+    #[test]
+    fn a_volume_gets_only_the_files_of_its_own_namespace() {
+        let check = |text: &str| {
+            file_images(&json!({"metadata": {"namespace": "n", "annotations": {FILL_FROM: text}}})).is_ok()
+        };
+        let texts = [r#"{"v": "balsa.internal/n/x"}"#, r#"{"v": "balsa.internal/m/x"}"#, r#"{"v": "n/x"}"#, "v"];
+        assert_eq!(texts.map(check), [true, false, false, false]);
     }
 
     #[test]

@@ -89,6 +89,10 @@ impl Task<'_> {
                 self.image_volumes.insert(volume.text("name").into());
             }
         }
+        let files = super::image_contents::file_images(&self.assignment.pod);
+        for image in files.map_err(|why| ("CreateContainerConfigError", why))?.values() {
+            self.image(container, image, "IfNotPresent").await?;
+        }
         Ok(())
     }
 

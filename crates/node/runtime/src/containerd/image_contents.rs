@@ -1,9 +1,9 @@
-//! Reads the volumes that an image declares, and fills empty volumes with its files, as Docker does.
+//! Reads what an image declares, and fills empty volumes with its files, as Docker does.
 
 use super::exec::{containers, scoped};
-use super::{ContainerdRuntime, QUICK, cri, failed, request, within};
+use super::{ContainerdRuntime, IMAGE, QUICK, content, cri, failed, request, within};
 use crate::copy::confined::{Order, Outcome, Work};
-use crate::{Error, Fill};
+use crate::{ContainerSpec, Error, Fill, ImageConfig, Runtime, SandboxSpec};
 use objects::{Value, ValueExt};
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -13,6 +13,7 @@ use turns::{Slot, Slots};
 /// One namespace can have half of them.
 const FILLS_MAX: usize = 4;
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(20);
+const CONFIG_BYTES_MAX: usize = 4 << 20;
 
 mod snapshots {
     #![allow(clippy::all, missing_docs)]
@@ -48,6 +49,60 @@ impl ContainerdRuntime {
         let info: Option<Value> = status.info.get("info").and_then(|json| json.parse().ok());
         let info = info.ok_or_else(|| Error::Failed("the runtime does not report the image's configuration".into()))?;
         Ok(info.at("imageSpec.config.Volumes").as_object().into_iter().flat_map(|all| all.keys().cloned()).collect())
+    }
+
+    /// CRI reports only the fields of the OCI specification, which has no health check.
+    pub(super) async fn config_of_image(&self, image: &str) -> Result<ImageConfig, Error> {
+        let call = cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: image.into() }), verbose: false };
+        let status = within(QUICK, self.image_client().image_status(request(call, QUICK))).await.map_err(failed)?;
+        let id = status.image.ok_or_else(|| Error::Failed("the image was removed".into()))?.id;
+        let mut client = content::content_client::ContentClient::new(self.channel.clone());
+        let read = async {
+            let mut parts = client.read(scoped(content::ReadContentRequest { digest: id.clone() })).await?.into_inner();
+            let mut json = Vec::new();
+            while let Some(part) = parts.message().await? {
+                json.extend(part.data);
+                if json.len() > CONFIG_BYTES_MAX {
+                    return Err(tonic::Status::out_of_range("the image's configuration is larger than 4 MiB"));
+                }
+            }
+            Ok(tonic::Response::new(json))
+        };
+        let json = within(QUICK, read).await.map_err(failed)?;
+        Ok(ImageConfig { id, json })
+    }
+
+    /// Fills each volume through a container that has the name of this attempt, and never starts. `made` is the container
+    /// of an earlier try, and is returned if it stays.
+    pub(super) async fn fill_from_other_images(
+        &self,
+        sandbox: &str,
+        pod: &SandboxSpec,
+        spec: &ContainerSpec,
+        made: Option<cri::Container>,
+    ) -> Result<Option<cri::Container>, Error> {
+        let fills = Vec::from_iter(spec.fills.iter().filter_map(|fill| Some((fill, fill.image.clone()?))));
+        if let Some(container) = made {
+            let has_own_image = container.annotations.get(IMAGE).is_none_or(|image| *image == spec.image);
+            if container.state() != cri::ContainerState::ContainerCreated || (has_own_image && fills.is_empty()) {
+                return Ok(Some(container));
+            }
+            self.remove_container(&container.id).await?;
+        }
+        for (fill, image) in fills {
+            let holder = ContainerSpec {
+                name: spec.name.clone(),
+                attempt: spec.attempt,
+                log_file: spec.log_file.clone(),
+                image,
+                command: vec!["/none".into()],
+                ..ContainerSpec::default()
+            };
+            let id = self.create_container(sandbox, pod, &holder).await?;
+            let filled = self.fill(&pod.namespace, &id, fill).await;
+            self.remove_container(&id).await.and(filled)?;
+        }
+        Ok(None)
     }
 
     /// The container is created, which keeps its image's layers.

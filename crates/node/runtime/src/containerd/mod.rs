@@ -516,6 +516,10 @@ impl Runtime for ContainerdRuntime {
         self.volumes_of_image(image).await
     }
 
+    async fn image_config(&self, image: &str) -> Result<crate::ImageConfig, Error> {
+        self.config_of_image(image).await
+    }
+
     async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error> {
         let auth = login.map(|login| cri::AuthConfig {
             username: login.username.clone(),
@@ -633,6 +637,7 @@ impl Runtime for ContainerdRuntime {
         let _turn = self.turn_of(pod).await;
         let filter = cri::ContainerFilter { pod_sandbox_id: sandbox.into() };
         let made = self.containers_where(Some(filter)).await?.into_iter().find(same);
+        let made = self.fill_from_other_images(sandbox, pod, spec, made).await?;
         let id = match made {
             // One that is only created was made by an earlier try; anything further along is this very attempt.
             Some(container) if container.state() != cri::ContainerState::ContainerCreated => {
@@ -648,7 +653,7 @@ impl Runtime for ContainerdRuntime {
             Some(container) => container.id,
             None => self.create_container(sandbox, pod, spec).await?,
         };
-        for fill in &spec.fills {
+        for fill in spec.fills.iter().filter(|fill| fill.image.is_none()) {
             if let Err(error) = self.fill(&pod.namespace, &id, fill).await {
                 self.remove_container(&id).await?;
                 return Err(error);

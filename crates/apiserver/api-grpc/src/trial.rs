@@ -1,0 +1,140 @@
+//! `Observe.TryPod`: checks a pod's admission, and has a node pull its image.
+
+use crate::Sender;
+use api::{Body, Reply, Request, Verb, WorkerCall};
+use authz::{Attributes, Identity, Verdict};
+use front::workers::{Frame, STDIN, STDOUT};
+use front::{Answer, Front};
+use objects::images::{self, by_pushed_name, is_built_in};
+use objects::kinds::node::{self, CAPABILITY_IMAGE_CHECKS};
+use objects::needs::{NodeChoice, tolerates};
+use objects::views::{self, Node, Pod};
+use objects::{Key, Record, Served, Status, Value, json, registry};
+use prost::Message;
+use protos::observe::try_pod_response::Image;
+use protos::observe::{TryPodRequest, TryPodResponse};
+use state::View;
+use std::time::Duration;
+
+/// The RPC's deadline.
+const PULL_MAX: Duration = Duration::from_secs(1_800);
+/// The pull Secrets are sent to the worker in one frame.
+const SECRETS_BYTES_MAX: usize = 2 << 20;
+
+/// Returns the pod as it would be stored, and the warnings.
+async fn admit(
+    front: &Front,
+    (identity, origin): Sender,
+    asked: &TryPodRequest,
+) -> Result<(Value, Vec<String>), Status> {
+    let served = Served::stored(registry::must(registry::POD));
+    let namespace = asked.namespace.clone();
+    let mut request = Request { origin, namespace, ..Request::new(identity, Verb::Create, served) };
+    (request.options.dry_run, request.options.skips_quota) = (true, true);
+    front.authorize_early(&request).await?;
+    if asked.namespace.is_empty() {
+        return Err(Status::bad_request("namespace: Required value"));
+    }
+    let parse = |request: &mut Request| Body::parse(&asked.pod).map(|body| request.body = body);
+    match front.call_with_body(&mut request, asked.pod.len(), parse).await? {
+        Answer::Reply(Reply::Value { value, warnings, .. }) => Ok((value, warnings)),
+        _ => Err(Status::internal("a dry run did not return its object")),
+    }
+}
+
+/// The registry applies the same rule to the pull.
+fn check_grant(pod: Pod, name: String, view: &View) -> Image {
+    let path = name.split_once('/').map_or("", |(_, path)| path);
+    let repository = path.split([':', '@']).next().unwrap_or_default();
+    let (owner, repository) = repository.split_once('/').unwrap_or((repository, ""));
+    let (own, account) = (pod.namespace(), pod.spec().service_account_name());
+    let attributes = Attributes {
+        verb: "get",
+        group: images::GROUP,
+        resource: images::RESOURCE.into(),
+        namespace: owner,
+        name: repository,
+        path: "",
+    };
+    if owner == own
+        || matches!(authz::authorize(view, &Identity::service_account(own, account), &attributes), Verdict::Yes(_))
+    {
+        return Image::BuiltIn(name);
+    }
+    Image::Failure(format!(
+        "the service account {own}/{account} may not pull it. To allow that, run: kubectl -n {owner} create rolebinding \
+         {own}-{account}-pull --clusterrole balsa:image-puller --serviceaccount {own}:{account}"
+    ))
+}
+
+/// Only a node that the pod could run on receives its pull Secrets. An image from an archive can be on some nodes only.
+fn choose_node(pod: Pod, image: &str, preferred: &str, view: &View) -> Option<String> {
+    let choice = NodeChoice::of(pod.spec());
+    let is_allowed = |record: &&std::sync::Arc<Record>| {
+        let node = record.view::<Node>();
+        let mut taints = node.spec().taints().iter().filter(|taint| taint.effect() != "PreferNoSchedule");
+        node::Summary::of(record).has_capability(CAPABILITY_IMAGE_CHECKS)
+            && node.status().conditions().is_true("Ready")
+            && choice.allows(&record.key.name, &record.header.labels)
+            && taints.all(|taint| tolerates(pod.spec(), taint))
+    };
+    if let Some(record) = view.get(&Key::new(registry::NODE, "", preferred)).filter(is_allowed) {
+        return Some(record.key.name.to_string());
+    }
+    let lacks_image = |record: &&std::sync::Arc<Record>| {
+        let cached = record.view::<Node>().status().images();
+        !cached.iter().flat_map(|one| one.names()).any(|name| name.ends_with(image))
+    };
+    let record = view.list(registry::NODE, "", None).filter(is_allowed).min_by_key(lacks_image)?;
+    Some(record.key.name.to_string())
+}
+
+/// The pod, and the pull Secrets that it names.
+fn order(pod: &Value, view: &View) -> Value {
+    let (namespace, mut n_bytes) = (Pod::of(pod).namespace(), 0);
+    let named = Pod::of(pod).spec().image_pull_secrets().iter();
+    let secrets = named.filter_map(|secret| view.get(&Key::new(registry::SECRET, namespace, secret.name())));
+    let secrets = secrets.take_while(|secret| {
+        n_bytes += secret.json.len();
+        n_bytes <= SECRETS_BYTES_MAX
+    });
+    json!({"pod": pod, "objects": Value::from_iter(secrets.map(|secret| secret.value()))})
+}
+
+async fn ask_worker(front: &Front, node: &str, order: Value) -> Result<Image, String> {
+    let call = WorkerCall { node: node.into(), what: "image".into(), ..WorkerCall::default() };
+    let mut stream = front.workers.open(&call).await.map_err(|status| status.message)?;
+    drop(stream.to_worker.send(Frame { channel: STDIN, data: order.to_string().into() }).await);
+    match tokio::time::timeout(PULL_MAX, stream.from_worker.recv()).await {
+        Ok(Some(Frame { channel: STDOUT, data })) => {
+            let response = TryPodResponse::decode(data).map_err(|error| error.to_string())?;
+            response.image.ok_or_else(|| "the worker's response is empty".into())
+        }
+        Ok(Some(frame)) => {
+            let status: Value = serde_json::from_slice(&frame.data).unwrap_or_default();
+            Err(views::Status::of(&status).message().into())
+        }
+        Ok(None) | Err(_) => Err("the stream to the worker was interrupted".into()),
+    }
+}
+
+pub(crate) async fn try_pod(front: &Front, sender: Sender, asked: TryPodRequest) -> Result<TryPodResponse, Status> {
+    let (pod, warnings) = admit(front, sender, &asked).await?;
+    let mut response = TryPodResponse { warnings, ..TryPodResponse::default() };
+    if asked.skip_image {
+        return Ok(response);
+    }
+    let (view, name) = (front.store.view(), Pod::of(&pod).spec().containers().first().unwrap_or_default().image());
+    let built_in = if is_built_in(name) { Some(name.into()) } else { by_pushed_name(name, &asked.namespace, &view) };
+    response.image = Some(if let Some(name) = built_in {
+        check_grant(Pod::of(&pod), name, &view)
+    } else if let Some(node) = choose_node(Pod::of(&pod), name, &asked.node, &view) {
+        let order = order(&pod, &view);
+        drop(view);
+        response.node = node;
+        ask_worker(front, &response.node, order).await.unwrap_or_else(Image::Unchecked)
+    } else {
+        Image::Unchecked("no ready node with a current worker and containerd could run the pod".into())
+    });
+    Ok(response)
+}
