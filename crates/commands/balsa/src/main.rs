@@ -146,7 +146,7 @@ enum Command {
     /// Work with the contents of volumes.
     #[command(after_help = "Examples:\n  balsa volume copy ./data claim:shop/data")]
     #[command(subcommand)]
-    Volume(import::copy::Verb),
+    Volume(volume_copy::Verb),
     /// Upgrade a running cluster from a package, one member at a time.
     ///
     /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
@@ -348,7 +348,7 @@ fn run() -> u8 {
         Command::Deploy(args) => import::deploy::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Start(args) => import::start::run(&args),
-        Command::Volume(verb) => import::copy::run(verb),
+        Command::Volume(verb) => volume_copy::run(verb),
         Command::Upgrade(args) => {
             let save = |file, at| {
                 backup::run(backup::Verb::Save {

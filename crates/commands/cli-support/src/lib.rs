@@ -14,5 +14,6 @@ pub mod progress;
 pub mod rest;
 pub mod service;
 pub mod starting;
+pub mod text;
 
 pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};

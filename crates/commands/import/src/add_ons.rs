@@ -1,6 +1,6 @@
 //! Recognizes the components of Kubernetes and k3s whose work Balsa does itself.
 
-use crate::classify::group_and_kind;
+use inventory::group_and_kind;
 use objects::views::{Object, RoleBinding, Secret};
 use objects::{Value, ValueExt};
 

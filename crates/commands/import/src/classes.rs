@@ -1,8 +1,8 @@
 //! Keeps the source's class names, and points them at Balsa's provisioner and proxy. Claims, Ingresses and Helm charts
 //! that name such a class then need no change.
 
-use crate::classify::group_and_kind;
 use edge_config::nginx::PASSTHROUGH;
+use inventory::group_and_kind;
 use objects::kinds::ingress_class::CONTROLLER;
 use objects::storage::{DEFAULT_CLASS, LOCAL_DRIVER};
 use objects::views::{BindingMode, Deployment, IngressClass, Object, PersistentVolumeClaim, StorageClass};

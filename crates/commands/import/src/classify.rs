@@ -1,19 +1,23 @@
 //! Decides what happens to each object of a source, and sorts them into the order of creation. Pure.
 
-use crate::data::{self, Location, Volume};
+use crate::data::{self};
 use crate::ingress::controllers::{self, Controller};
 use crate::ingress::{policies, traefik};
-use crate::inventory::Inventory;
-use crate::report::{Category, Entry, Report};
+use crate::report::Report;
 use crate::requirements::addresses::{Addresses, service_of};
 use crate::target::webhooks;
-use crate::{add_ons, classes, clean, pods};
+use crate::{add_ons, classes, clean};
 use edge_config::nginx::PASSTHROUGH;
+use inventory::Inventory;
+use inventory::entry::{Category, Entry};
+use inventory::pods;
+use inventory::volume::{Location, Volume};
+use inventory::{SYSTEM_NAMESPACES, group_and_kind, namespace};
 use objects::views::{
     APIService, Condition, ConditionStatus, CustomResourceDefinition, IngressClass, Object, PersistentVolume,
     PersistentVolumeClaim, Pod, ReclaimPolicy, Service, StatefulSet, StorageClass, VolumeMode,
 };
-use objects::{Value, ValueExt, json, registry};
+use objects::{Value, ValueExt, registry};
 use std::collections::BTreeSet;
 
 /// Kinds that describe a cluster's machines and its momentary state.
@@ -35,7 +39,7 @@ const CLUSTER_STATE: [&str; 14] = [
 ];
 const WORKLOAD_OWNERS: [&str; 7] =
     ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob", "ReplicationController"];
-const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+
 const CUSTOM: &str = "custom resources";
 /// Kinds that are not listed come after `Service`. Policies and admission precede workloads, so that no pod runs
 /// unprotected. Quotas come last, because they could reject objects that the source has accepted.
@@ -53,11 +57,6 @@ const ORDER: [&[&str]; 11] = [
     &["ResourceQuota"],
 ];
 const UNLISTED: usize = 6;
-
-pub(crate) fn group_and_kind(object: &Value) -> (&str, &str) {
-    let object = Object::of(object);
-    (object.api_version().rsplit_once('/').map_or("", |(group, _)| group), object.kind())
-}
 
 pub(crate) fn is_built_in(object: &Value) -> bool {
     let (group, kind) = group_and_kind(object);
@@ -392,12 +391,6 @@ impl Others {
         controller.into_iter().for_each(|controller| controller.annotate(&mut entry));
         entry
     }
-}
-
-/// `None` for a namespace that every cluster has.
-pub(crate) fn namespace(name: &str) -> Option<Value> {
-    let is_ordinary = !name.is_empty() && !SYSTEM_NAMESPACES.contains(&name);
-    is_ordinary.then(|| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}))
 }
 
 /// The well-known classes and the namespaces that objects name and the source does not define.

@@ -1,6 +1,6 @@
 //! Removes what the source cluster assigned to an object, so that the target assigns its own.
 
-use crate::classify::group_and_kind;
+use inventory::group_and_kind;
 use objects::Value;
 use objects::views::{Container, Job, Namespace, Object, Secret, Service};
 

@@ -1,10 +1,11 @@
 //! Where the data of a claim is in the source, and the command that copies it.
 
-use crate::inventory::Inventory;
 use crate::report::Report;
+use cli_support::text::quote;
+use inventory::Inventory;
+use inventory::volume::{Location, Volume};
 use objects::views::{PersistentVolume, PersistentVolumeClaim};
 use objects::{Value, ValueExt, json};
-use std::path::PathBuf;
 
 /// The CSI drivers whose storage is outside the cluster's nodes.
 const EXTERNAL_DRIVERS: [&str; 13] = [
@@ -25,34 +26,6 @@ const EXTERNAL_DRIVERS: [&str; 13] = [
 /// tar also ends its archive after an error. The word after that end makes the copy fail.
 const TAR: &str = r#"sh -c 'tar -C "$0" -cf - . || echo failed'"#;
 
-#[derive(Clone, Debug)]
-pub(crate) enum Location {
-    DockerVolume(String),
-    /// An anonymous volume.
-    DockerContainer {
-        name: String,
-        path: String,
-    },
-    /// On this host. `is_copied`: it is small, and `--apply` copies it.
-    Directory {
-        written: String,
-        path: PathBuf,
-        is_copied: bool,
-    },
-    /// The claim of the same name in the source cluster.
-    Claim {
-        place: String,
-        is_block: bool,
-    },
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Volume {
-    pub(crate) namespace: String,
-    pub(crate) claim: String,
-    pub(crate) location: Location,
-}
-
 /// The parts of the commands that the flags decide. Each is quoted for a shell, except the image.
 #[derive(Default)]
 pub(crate) struct Tools {
@@ -61,13 +34,6 @@ pub(crate) struct Tools {
     /// The flags that select the target, after a space.
     pub(crate) target_flags: String,
     pub(crate) image: String,
-}
-
-pub fn quote(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:=@".contains(letter)) {
-        return text.into();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Whether a PersistentVolume names storage that outlives the source. `is_inside` recognizes the source's own servers.
@@ -79,63 +45,61 @@ pub(crate) fn is_external(volume: &Value, is_inside: impl Fn(&str) -> bool) -> b
         && !hosts.any(is_inside)
 }
 
-impl Volume {
-    fn line(&self, is_compose: bool, is_bound: bool) -> String {
-        let place = match &self.location {
-            Location::DockerVolume(name) => format!("the Docker volume {name}"),
-            Location::DockerContainer { name, path } => format!("{path} of the container {name}"),
-            Location::Directory { written, .. } => written.clone(),
-            Location::Claim { place, is_block: false } => place.clone(),
-            Location::Claim { place, is_block: true } => {
-                format!("{place}, a block volume; copy it with dd between two pods")
-            }
-        };
-        let name = if is_compose { self.claim.clone() } else { format!("{}/{}", self.namespace, self.claim) };
-        let state = if is_bound { "keeps what it has in the target; the source's" } else { "starts empty; its" };
-        format!("PersistentVolumeClaim {name} {state} data is in {place}")
-    }
+fn line(volume: &Volume, is_compose: bool, is_bound: bool) -> String {
+    let place = match &volume.location {
+        Location::DockerVolume(name) => format!("the Docker volume {name}"),
+        Location::DockerContainer { name, path } => format!("{path} of the container {name}"),
+        Location::Directory { written, .. } => written.clone(),
+        Location::Claim { place, is_block: false } => place.clone(),
+        Location::Claim { place, is_block: true } => {
+            format!("{place}, a block volume; copy it with dd between two pods")
+        }
+    };
+    let name = if is_compose { volume.claim.clone() } else { format!("{}/{}", volume.namespace, volume.claim) };
+    let state = if is_bound { "keeps what it has in the target; the source's" } else { "starts empty; its" };
+    format!("PersistentVolumeClaim {name} {state} data is in {place}")
+}
 
-    fn command(&self, tools: &Tools) -> Option<String> {
-        let destination = quote(&format!("claim:{}/{}", self.namespace, self.claim));
-        let copy = |source: &str| format!("balsa volume copy {source} {destination}{}", tools.target_flags);
-        let docker = |mount: String, path: &str| {
+fn command(volume: &Volume, tools: &Tools) -> Option<String> {
+    let destination = quote(&format!("claim:{}/{}", volume.namespace, volume.claim));
+    let copy = |source: &str| format!("balsa volume copy {source} {destination}{}", tools.target_flags);
+    let docker = |mount: String, path: &str| {
+        format!(
+            "docker run --rm --log-driver none {mount}:ro {} {TAR} {} | {}",
+            quote(&tools.image),
+            quote(path),
+            copy("-")
+        )
+    };
+    Some(match &volume.location {
+        Location::Claim { is_block: true, .. } => return None,
+        Location::Directory { path, .. } if !path.try_exists().unwrap_or(true) => return None,
+        Location::Directory { path, .. } => copy(&quote(&path.to_string_lossy())),
+        // Docker would create a missing volume.
+        Location::DockerVolume(name) => {
+            let name = quote(name);
+            format!("docker volume inspect {name} >/dev/null && {}", docker(format!("-v {name}:/data"), "/data"))
+        }
+        Location::DockerContainer { name, path } => docker(format!("--volumes-from {}", quote(name)), path),
+        Location::Claim { .. } => {
+            let container = json!({
+                "name": "copy", "image": tools.image, "command": ["sleep", "86400"],
+                "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": true}],
+            });
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "balsa-copy-"}, "spec": {
+                "containers": [container], "tolerations": [{"operator": "Exists"}], "terminationGracePeriodSeconds": 1,
+                "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": volume.claim}}],
+            }});
             format!(
-                "docker run --rm --log-driver none {mount}:ro {} {TAR} {} | {}",
-                quote(&tools.image),
-                quote(path),
+                "(k() {{ {} -n {} \"$@\"; }}; pod=$(echo {} | k create -f - -o name) && trap 'k delete $pod' EXIT && \
+                     k wait --for=condition=Ready --timeout=5m $pod && k exec $pod -- {TAR} /data | {})",
+                tools.kubectl,
+                quote(&volume.namespace),
+                quote(&pod.to_string()),
                 copy("-")
             )
-        };
-        Some(match &self.location {
-            Location::Claim { is_block: true, .. } => return None,
-            Location::Directory { path, .. } if !path.try_exists().unwrap_or(true) => return None,
-            Location::Directory { path, .. } => copy(&quote(&path.to_string_lossy())),
-            // Docker would create a missing volume.
-            Location::DockerVolume(name) => {
-                let name = quote(name);
-                format!("docker volume inspect {name} >/dev/null && {}", docker(format!("-v {name}:/data"), "/data"))
-            }
-            Location::DockerContainer { name, path } => docker(format!("--volumes-from {}", quote(name)), path),
-            Location::Claim { .. } => {
-                let container = json!({
-                    "name": "copy", "image": tools.image, "command": ["sleep", "86400"],
-                    "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": true}],
-                });
-                let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "balsa-copy-"}, "spec": {
-                    "containers": [container], "tolerations": [{"operator": "Exists"}], "terminationGracePeriodSeconds": 1,
-                    "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": self.claim}}],
-                }});
-                format!(
-                    "(k() {{ {} -n {} \"$@\"; }}; pod=$(echo {} | k create -f - -o name) && trap 'k delete $pod' EXIT && \
-                     k wait --for=condition=Ready --timeout=5m $pod && k exec $pod -- {TAR} /data | {})",
-                    tools.kubectl,
-                    quote(&self.namespace),
-                    quote(&pod.to_string()),
-                    copy("-")
-                )
-            }
-        })
-    }
+        }
+    })
 }
 
 /// Adds the lines and the commands for the report's volumes.
@@ -150,12 +114,12 @@ pub(crate) fn describe(report: &mut Report, cluster: &Inventory, tools: &Tools) 
         }
         let present = cluster.get("PersistentVolumeClaim", &volume.namespace, &volume.claim);
         let is_bound = present.is_some_and(|claim| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty());
-        report.data_not_copied.push(volume.line(report.project_namespace.is_some(), is_bound));
-        report.copy_commands.extend(volume.command(tools));
+        report.data_not_copied.push(line(volume, report.project_namespace.is_some(), is_bound));
+        report.copy_commands.extend(command(volume, tools));
     }
     if !report.copy_commands.is_empty() {
         let workloads =
-            report.entries.iter().filter(|entry| entry.object.as_ref().and_then(crate::pods::spec).is_some());
+            report.entries.iter().filter(|entry| entry.object.as_ref().and_then(inventory::pods::spec).is_some());
         let namespaces = std::collections::BTreeSet::from_iter(workloads.map(|entry| quote(&entry.namespace)));
         report
             .copy_commands

@@ -2,42 +2,37 @@
 //!
 //! A source yields objects, and `classify` or `compose` decides what happens to each. `target` checks them with dry runs,
 //! and `requirements` checks what they depend on. After `target` has written them, `readiness` checks the result.
-//! `copy` and `start` are the commands that follow an import. `deploy` builds a project, and uses the same translation.
+//! `start` is the command that follows an import. `deploy` builds a project, and uses the same translation.
 
 mod add_ons;
 mod classes;
 mod classify;
 mod clean;
-mod compose;
-pub mod copy;
 mod data;
 pub mod deploy;
-mod hold;
 mod ingress;
-mod inventory;
 mod manifests;
-mod pods;
 mod readiness;
 mod report;
 mod requirements;
 mod source;
 pub mod start;
 mod target;
+#[cfg(test)]
+mod tests;
 
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
 use cli_support::rest::Rest;
+use cli_support::text::quote;
 use cli_support::{eprintln, println};
-pub use data::quote;
 use inventory::Inventory;
-use report::{Category, Outcome, Report};
+use inventory::entry::{Category, Outcome};
+use inventory::target::REQUEST_MAX;
+use report::Report;
 use source::Source;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
-
-/// Above the longest timeout of an admission webhook, which is 30 s.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Default, PartialEq, clap::ValueEnum)]
 enum Format {
@@ -114,7 +109,7 @@ async fn read_compose(args: &Args, target: Option<&Target>, cluster: &mut Invent
         host_name: nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
         is_stopped: args.stopped || (args.output == Format::Yaml && !args.apply),
     };
-    compose::translate(&model, cluster, &options)
+    compose::translate(&model, cluster, &options).map(Report::from)
 }
 
 async fn read(args: &Args, source: &Source, target: Option<&Target>, cluster: &mut Inventory) -> Result<Report> {

@@ -1,9 +1,11 @@
 //! Prints the objects of an import as YAML.
 
-use crate::classify::group_and_kind;
-use crate::report::{Report, printable};
-use crate::{hold, target};
+use crate::report::Report;
+use crate::target;
 use anyhow::Result;
+use cli_support::text::printable;
+use inventory::group_and_kind;
+use inventory::hold;
 use objects::views::Object;
 use objects::{Value, ValueExt};
 
@@ -27,7 +29,7 @@ pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Re
         Object::edit(&mut body).status().remove();
         if !shows_secrets && let Some(Value::Object(all)) = body.pointer_mut("/spec/template/metadata/annotations") {
             // A weak password could be guessed from its digest.
-            all.remove(crate::compose::SECRETS_DIGEST);
+            all.remove(compose::SECRETS_DIGEST);
         }
         if is_stopped && !entry.is_server {
             hold::hold(&mut body);

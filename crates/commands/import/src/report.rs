@@ -1,29 +1,14 @@
 //! What an import does with each object, as data and as text.
 
-use crate::data::Volume;
 use crate::readiness::{self, Finding};
 use crate::requirements::addresses::Addresses;
-use objects::{Value, ValueExt};
+use cli_support::text::printable;
+use inventory::entry::{Action, Category, Entry, Outcome};
+use inventory::volume::Volume;
+use objects::Value;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Category {
-    Unchanged,
-    Translated,
-    /// Imported, but not known to act as it did.
-    Limited,
-    Replaced,
-    /// State that each cluster keeps for itself.
-    Regenerated,
-    /// Left out on purpose.
-    Skipped,
-    Unsupported,
-    /// In the target, but no longer in the source.
-    Leftover,
-}
 
 const HEADINGS: [(Category, &str); 8] = [
     (Category::Unchanged, "Runs unchanged"),
@@ -35,103 +20,6 @@ const HEADINGS: [(Category, &str); 8] = [
     (Category::Unsupported, "Unsupported"),
     (Category::Leftover, "Left in the target by an earlier import"),
 ];
-
-/// What `--apply` does with an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Action {
-    Create,
-    Update,
-    /// Deletes an earlier object first.
-    Replace,
-    /// The source has not changed since the last import.
-    Keep,
-    /// The target has an object of this name that was not imported.
-    KeepOwn,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Outcome {
-    Created,
-    Updated,
-    Unchanged,
-    /// The target has an object of this name that was not imported.
-    Kept,
-    Failed(String),
-}
-
-#[derive(Debug, Serialize)]
-pub(crate) struct Entry {
-    pub(crate) kind: String,
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    pub(crate) category: Category,
-    pub(crate) notes: Vec<String>,
-    /// The notes of the category `Limited`.
-    #[serde(skip)]
-    pub(crate) limits: Vec<String>,
-    /// `None` without a target.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) action: Option<Action>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) outcome: Option<Outcome>,
-    /// `None` if nothing is created.
-    #[serde(skip)]
-    pub(crate) object: Option<Value>,
-    /// The objects of the target that are deleted first.
-    #[serde(skip)]
-    pub(crate) replaces: Vec<Value>,
-    /// It serves a webhook.
-    #[serde(skip)]
-    pub(crate) is_server: bool,
-}
-
-impl Entry {
-    /// An entry for something that is not created.
-    pub(crate) fn about(kind: &str, name: &str, category: Category, note: impl Into<String>) -> Entry {
-        let (kind, name, notes) = (kind.into(), name.into(), vec![note.into()]);
-        Entry { kind, name, category, notes, object: None, ..Entry::of(Value::Null) }
-    }
-
-    pub(crate) fn of(object: Value) -> Entry {
-        let [kind, namespace, name] =
-            ["kind", "metadata.namespace", "metadata.name"].map(|path| object.text(path).into());
-        let category = Category::Unchanged;
-        Entry {
-            kind,
-            namespace,
-            name,
-            category,
-            notes: Vec::new(),
-            limits: Vec::new(),
-            action: None,
-            outcome: None,
-            object: Some(object),
-            replaces: Vec::new(),
-            is_server: false,
-        }
-    }
-
-    pub(crate) fn note(&mut self, category: Category, note: impl Into<String>) {
-        self.category = self.category.max(category);
-        let note = note.into();
-        if !self.notes.iter().any(|earlier| earlier.contains(&note)) {
-            self.limits.extend((category == Category::Limited).then(|| note.clone()));
-            self.notes.push(note);
-        }
-        if self.category > Category::Limited {
-            (self.object, self.action) = (None, None);
-        }
-    }
-
-    pub(crate) fn subject(&self) -> String {
-        match self.namespace.as_str() {
-            "" => format!("{} {}", self.kind, self.name),
-            namespace => format!("{} {namespace}/{}", self.kind, self.name),
-        }
-    }
-}
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -159,15 +47,17 @@ pub(crate) struct Report {
     pub(crate) project_namespace: Option<String>,
 }
 
-/// Text from the source must not control the terminal.
-pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() || letter.is_whitespace() { ' ' } else { letter }).collect()
-}
-
 fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     words.for_each(|word| *counts.entry(word).or_default() += 1);
     printable(&counts.iter().map(|(word, n)| format!("{n} {word}")).collect::<Vec<_>>().join(", "))
+}
+
+impl From<compose::Translation> for Report {
+    fn from(translation: compose::Translation) -> Report {
+        let compose::Translation { namespace, entries, volumes, data_not_copied } = translation;
+        Report { entries, volumes, data_not_copied, project_namespace: Some(namespace), ..Report::default() }
+    }
 }
 
 impl Report {

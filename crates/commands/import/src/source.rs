@@ -2,21 +2,22 @@
 
 use crate::classify::{self, Surroundings};
 use crate::ingress::controllers;
-use crate::report::{Category, Entry, Report};
+use crate::report::Report;
 use anyhow::{Context, Result, bail};
-use cli_support::discovery::{self, Resource, escape};
+use cli_support::discovery;
 use cli_support::manifests;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
-use objects::views::{APIGroupList, CustomResourceDefinition, Object, ObjectList, PersistentVolume};
-use objects::{Value, ValueExt, json, registry};
+use inventory::entry::{Category, Entry};
+use inventory::list;
+use objects::views::{APIGroupList, CustomResourceDefinition, Object, PersistentVolume};
+use objects::{Value, ValueExt, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// Groups and kinds that only describe the running cluster. They can be large, and are not read.
 const UNREAD: [&str; 6] = ["Event", "ComponentStatus", "NodeMetrics", "PodMetrics", "Lease", "IPAddress"];
-const PAGE: usize = 500;
 
 pub(crate) enum Source {
     Cluster,
@@ -27,7 +28,7 @@ pub(crate) enum Source {
 impl Source {
     pub(crate) fn detect(path: &Path) -> Result<Source> {
         if path.is_dir() {
-            if crate::compose::is_project(path) {
+            if compose::is_project(path) {
                 return Ok(Source::Compose);
             }
             let files = manifests::files_below(path)?;
@@ -47,7 +48,7 @@ impl Source {
 }
 
 fn is_cluster_scoped(object: &Value, all: &[Value]) -> bool {
-    let (group, kind) = classify::group_and_kind(object);
+    let (group, kind) = inventory::group_and_kind(object);
     if let Some(served) = registry::served().find(|served| served.group == group && served.kind.kind == kind) {
         return !served.kind.namespaced;
     }
@@ -135,26 +136,6 @@ async fn api_versions(rest: &Rest) -> Result<Vec<String>> {
     Ok(versions)
 }
 
-pub(crate) async fn list(rest: &Rest, resource: &Resource, namespace: Option<&str>) -> Result<Vec<Value>> {
-    let path = namespace.map_or_else(|| resource.path_of_all(), |namespace| resource.path(namespace, ""));
-    let (mut items, mut token) = (Vec::new(), String::new());
-    loop {
-        let mut page = rest.get(&format!("{path}?limit={PAGE}&continue={}", escape(&token))).await?.unwrap_or_default();
-        if let Some(Value::Array(listed)) = ObjectList::edit(&mut page).items().take() {
-            items.extend(listed);
-        }
-        token = ObjectList::of(&page).metadata().continue_().into();
-        if token.is_empty() {
-            break;
-        }
-    }
-    for item in &mut items {
-        Object::edit(item).api_version().set(resource.api_version.as_str());
-        Object::edit(item).kind().set(json!(resource.kind));
-    }
-    Ok(items)
-}
-
 /// A resource that cannot be listed is named in the report.
 pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Report> {
     let progress = Progress::start("Reading the source cluster");
@@ -195,7 +176,7 @@ pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Repo
         }
     }
     if let Some(namespace) = namespace {
-        surroundings.objects.extend(objects.extract_if(.., |object| match classify::group_and_kind(object) {
+        surroundings.objects.extend(objects.extract_if(.., |object| match inventory::group_and_kind(object) {
             ("", "Namespace") => Object::of(object).name() != namespace,
             ("", "PersistentVolume") => PersistentVolume::of(object).spec().claim_ref().namespace() != namespace,
             _ => false,

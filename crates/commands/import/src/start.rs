@@ -1,14 +1,16 @@
 //! `balsa start`: releases the workloads that `balsa import --stopped` has held.
 
-use crate::inventory::{self, Inventory};
 use crate::readiness::{self, Waiting};
-use crate::report::{Entry, printable};
-use crate::{REQUEST_MAX, hold, pods};
 use anyhow::{Result, bail, ensure};
 use cli_support::connection::Where;
 use cli_support::println;
 use cli_support::rest::{self, JSON, Rest};
+use cli_support::text::printable;
 use http::{Method, StatusCode};
+use inventory::Inventory;
+use inventory::entry::Entry;
+use inventory::target::REQUEST_MAX;
+use inventory::{hold, pods};
 use objects::views::{Object, PersistentVolumeClaim};
 use objects::{Value, ValueExt};
 
@@ -46,7 +48,7 @@ async fn start(args: &Args) -> Result<()> {
     let kinds = [&pods::WORKLOADS[..], &["PersistentVolumeClaim"]].concat();
     cluster.load(&rest, &kinds, args.namespace.as_deref().unwrap_or("")).await?;
     if let Some(pod) =
-        cluster.of_kinds(&["Pod"]).find(|pod| crate::copy::is_placeholder(pod) && !pods::has_finished(pod))
+        cluster.of_kinds(&["Pod"]).find(|pod| volume_copy::is_placeholder(pod) && !pods::has_finished(pod))
     {
         let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|path| pod.text(path));
         bail!(

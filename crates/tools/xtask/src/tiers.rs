@@ -19,7 +19,7 @@ const SOAK: &str = "test(/(^|::)fresh_seeds_/)";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
-    ("import", "compose::tests::generated::more_"),
+    ("compose", "tests::generated::more_"),
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),

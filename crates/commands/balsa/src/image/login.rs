@@ -38,9 +38,11 @@ pub(super) fn run(args: &Args) -> Result<()> {
         println!("Wrote the certificates to {}. Repeat this when the kubeconfig changes.", path.display());
     } else {
         let kubeconfig = std::path::absolute(args.scope.at.path()?)?;
-        let command =
-            format!("balsa image login --kubeconfig {} --cert-dir", import::quote(&kubeconfig.to_string_lossy()));
-        let name = import::quote(server);
+        let command = format!(
+            "balsa image login --kubeconfig {} --cert-dir",
+            cli_support::text::quote(&kubeconfig.to_string_lossy())
+        );
+        let name = cli_support::text::quote(server);
         println!("For podman, buildah and skopeo:\n  {command} ~/.config/containers/certs.d/{name}");
         println!("For docker:\n  sudo {command} /etc/docker/certs.d/{name}");
     }

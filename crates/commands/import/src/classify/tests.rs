@@ -1,6 +1,7 @@
 //! The decisions about the objects of a k3s cluster.
 
 use super::*;
+use objects::json;
 
 const K3S: &str = r#"
 {apiVersion: apps/v1, kind: Deployment, metadata: {name: web, namespace: shop, uid: d, resourceVersion: "9"}, status: {replicas: 1}}

@@ -1,9 +1,9 @@
 //! The Ingress of each host, and the state of its certificate. Pure.
 
-use crate::compose::release::backend;
-use crate::compose::routes::{Host, Route};
-use crate::inventory::Inventory;
+use compose::release::backend;
+use compose::routes::{Host, Route};
 use edge_config::acme::{ANNOTATION, ISSUER_ANNOTATION};
+use inventory::Inventory;
 use objects::views::{Event, HTTPIngressPath, Ingress, Object};
 use objects::{Value, ValueExt, json};
 

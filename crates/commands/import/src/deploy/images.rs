@@ -1,14 +1,14 @@
 //! Builds and pushes the images of a project.
 
 use super::{Args, warn};
-use crate::compose::builds::Build;
-use crate::compose::{Model, label};
-use crate::inventory::Inventory;
 use anyhow::{Context, Result};
 use cli_support::eprintln;
 use cli_support::progress::size;
 use cli_support::rest::Rest;
+use compose::builds::Build;
+use compose::{Model, label};
 use image_build::{Builder, Package, Packer, Remote, Saved, architecture};
+use inventory::Inventory;
 use objects::ValueExt;
 use objects::kinds::node::{CAPABILITY_DETACHED, has_capability};
 use oci::{Image, Reference, Repository};

@@ -10,16 +10,19 @@ mod plan;
 mod progress;
 mod rollout;
 
-use crate::compose::routes::Host;
-use crate::compose::{self, Model};
-use crate::inventory::{Inventory, resource};
-use crate::report::{Category, Report, printable};
-use crate::{REQUEST_MAX, Target, readiness, target};
+use crate::report::Report;
+use crate::{Target, target};
 use anyhow::{Context, Result, ensure};
 use cli_support::connection::Where;
 use cli_support::rest::Rest;
+use cli_support::text::printable;
 use cli_support::{eprintln, println};
+use compose::Model;
+use compose::routes::Host;
 use image_build::{Builder, Packer, Remote};
+use inventory::entry::Category;
+use inventory::target::REQUEST_MAX;
+use inventory::{Inventory, resource};
 use objects::ValueExt;
 use objects::views::Object;
 use std::path::{Path, PathBuf};
@@ -63,7 +66,7 @@ pub struct Args {
     #[arg(long)]
     node: Option<String>,
     /// How long to wait for a service or a certificate, in seconds or as a duration such as 5m.
-    #[arg(long, default_value = "180", value_parser = readiness::duration)]
+    #[arg(long, default_value = "180", value_parser = cli_support::text::duration)]
     timeout: Duration,
     #[command(flatten)]
     at: Where,
@@ -159,7 +162,7 @@ mod tests {
         let objects = [("web", Some("p")), ("db", None)].map(|(name, project)| {
             objects::json!({"kind": "Deployment", "metadata": {"namespace": "n", "name": name, "annotations": {PROJECT: project}}})
         });
-        let entries = objects.clone().map(crate::report::Entry::of).into();
+        let entries = objects.clone().map(inventory::entry::Entry::of).into();
         let mut report = Report { entries, project_namespace: Some("n".into()), ..Report::default() };
         protect(&mut report, &objects.into_iter().collect());
         assert_eq!(Vec::from_iter(report.entries.iter().map(|entry| entry.object.is_some())), [false, true]);

@@ -1,8 +1,8 @@
 //! What the nodes mean for a deploy: a new cluster has no ready one yet, and a host can be unfit for the project.
 
-use crate::inventory::Inventory;
 use cli_support::eprintln;
 use cli_support::rest::Rest;
+use inventory::Inventory;
 use objects::kinds::node::{RUNTIME_UNAVAILABLE, condition};
 use objects::views::Node;
 use std::time::{Duration, Instant};

@@ -2,16 +2,19 @@
 
 use super::hosts::{self, Ca};
 use super::{Args, PROJECT, warn};
-use crate::compose::release::{self, Release, SERVICE, VERSION};
-use crate::compose::routes::Host;
-use crate::compose::{Model, Options};
-use crate::data::Location;
-use crate::inventory::{Inventory, resource};
-use crate::report::{Action, Category, Entry, Report, printable};
-use crate::{pods, target};
+use crate::report::Report;
+use crate::target;
 use anyhow::{Result, bail, ensure};
 use cli_support::rest::{self, JSON, Rest};
+use cli_support::text::printable;
+use compose::release::{self, Release, SERVICE, VERSION};
+use compose::routes::Host;
+use compose::{Model, Options};
 use http::{Method, StatusCode};
+use inventory::entry::{Action, Category, Entry};
+use inventory::pods;
+use inventory::volume::Location;
+use inventory::{Inventory, resource};
 use objects::compose::Dependency;
 use objects::kinds::service::pool_addresses;
 use objects::views::{ConfigMap, Deployment, Node, Object, Service, ServicePort, Workload};
@@ -86,7 +89,7 @@ fn differences(path: &str, wanted: &Value, present: &Value, lines: &mut Vec<Stri
     match (wanted, present) {
         (Value::Object(fields), _) => {
             for (key, value) in
-                fields.iter().filter(|(key, _)| ![VERSION, crate::compose::SECRETS_DIGEST].contains(&key.as_str()))
+                fields.iter().filter(|(key, _)| ![VERSION, compose::SECRETS_DIGEST].contains(&key.as_str()))
             {
                 differences(&format!("{path}.{key}"), value, present.get(key).unwrap_or(&Value::Null), lines);
             }
@@ -130,7 +133,8 @@ impl Plan {
         let (hosts, mut notes) = (hosts_of(args, model, &cluster)?, Vec::new());
         let proxies = if hosts.is_empty() { Vec::new() } else { model.proxies() };
         let routes = model.route(&hosts, options, &mut notes)?;
-        let Release { mut report, dependencies } = release::translate(model, &routes, &cluster, options)?;
+        let Release { report, dependencies } = release::translate(model, &routes, &cluster, options)?;
+        let mut report = Report::from(report);
         let (project, namespace, mut ca) = (model.name.clone(), model.namespace.clone(), Ca::Absent);
         if !hosts.is_empty() {
             ca = read_ca(rest).await?;
@@ -206,7 +210,7 @@ impl Plan {
         for entry in self.report.entries.iter_mut().filter(|entry| entry.kind != "Job") {
             let may_overlap = |old: &mut Value| {
                 Workload::of(old).kind() != entry.kind
-                    && !crate::hold::is_held(old)
+                    && !inventory::hold::is_held(old)
                     && !release::is_exclusive(Workload::of(old).spec().template().spec())
             };
             self.removed.extend(entry.replaces.extract_if(.., may_overlap));

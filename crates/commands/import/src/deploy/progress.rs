@@ -1,9 +1,9 @@
 //! Decides whether the version that was written works. Pure.
 
-use crate::compose::release::{VERSION, is_exclusive};
-use crate::inventory::Inventory;
-use crate::pods;
-use crate::readiness::causes::{self, State};
+use compose::release::{VERSION, is_exclusive};
+use inventory::Inventory;
+use inventory::causes::{self, State};
+use inventory::pods;
 use objects::compose::Condition;
 use objects::kinds::node::condition;
 use objects::views::{Deployment, Object, Pod, PodPhase, Workload};
@@ -65,7 +65,7 @@ pub(super) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Prog
     }
     if Workload::of(present).spec().replicas() == Some(0)
         && Workload::of(wanted).spec().replicas() != Some(0)
-        && !crate::hold::is_held(present)
+        && !inventory::hold::is_held(present)
     {
         return Progress::Done(Some("it was scaled to 0 replicas; start it with `kubectl scale`".into()));
     }

@@ -1,11 +1,12 @@
 //! Finds ingress-nginx and Traefik in a source, and writes their settings on the Ingresses that they served.
 
 use super::settings::{ALLOWLIST, Settings};
+use crate::add_ons;
 use crate::classes::{NGINX, TRAEFIK};
-use crate::inventory::Inventory;
-use crate::report::{Category, Entry};
-use crate::{add_ons, pods};
 use edge_config::nginx::{PASSTHROUGH, PREFIX};
+use inventory::Inventory;
+use inventory::entry::{Category, Entry};
+use inventory::pods;
 use objects::kinds::ingress_class::class_of;
 use objects::views::{ConfigMap, Deployment, Ingress, IngressClass, Namespace, Object, PodSpec, Service};
 use objects::{Value, ValueExt};

@@ -2,20 +2,11 @@
 
 use super::controllers::Controller;
 use crate::classes::NGINX;
-use crate::inventory::Inventory;
-use crate::pods;
+use compose::peers::{NAMESPACE_NAME, proxy_peer};
+use inventory::Inventory;
+use inventory::pods;
 use objects::views::{Deployment, NetworkPolicyPeer, Object};
 use objects::{Value, json};
-
-const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
-
-pub(crate) fn system_peer(key: &str, value: &str) -> Value {
-    json!({"namespaceSelector": {"matchLabels": {NAMESPACE_NAME: "kube-system"}}, "podSelector": {"matchLabels": {key: value}}})
-}
-
-pub(crate) fn proxy_peer() -> Value {
-    system_peer(netplan::PROXY_LABEL.0, netplan::PROXY_LABEL.1)
-}
 
 pub(crate) fn pod(namespace: &str, labels: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": namespace, "labels": labels}})

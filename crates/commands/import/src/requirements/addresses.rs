@@ -1,7 +1,7 @@
 //! Finds the names and addresses that mean something only in the source cluster. Pure.
 
-use crate::inventory::Inventory;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use inventory::Inventory;
 use ipnet::IpNet;
 use objects::Value;
 use objects::kinds::net::texts;

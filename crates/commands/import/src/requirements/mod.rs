@@ -5,11 +5,13 @@ pub(crate) mod references;
 #[cfg(test)]
 mod tests;
 
-use crate::classify::{group_and_kind, is_built_in};
+use crate::classify::is_built_in;
 use crate::ingress::policies;
-use crate::inventory::Inventory;
-use crate::pods;
-use crate::report::{Action, Category, Entry, Report};
+use crate::report::Report;
+use inventory::Inventory;
+use inventory::entry::{Action, Category, Entry};
+use inventory::group_and_kind;
+use inventory::pods;
 use objects::kinds::ingress_class::{self, class_of};
 use objects::kinds::net::texts;
 use objects::storage::{DEFAULT_CLASS, NO_PROVISIONER};
@@ -163,7 +165,7 @@ impl Checker<'_> {
             [json!({"k8s-app": "kube-dns"}), json!({key: value})].map(|labels| policies::pod("kube-system", labels));
         for (rules, field, built_in) in [("spec.ingress", "from", &proxy), ("spec.egress", "to", &dns)] {
             for peers in policy.items(rules).iter().map(|rule| rule.items(field)) {
-                let admits_proxy = peers.contains(&policies::proxy_peer());
+                let admits_proxy = peers.contains(&compose::peers::proxy_peer());
                 if admits_proxy && !self.future.all_workers_have(netplan::PROXY_PEER_CAPABILITY) {
                     notes.push("it cannot admit the ingress proxies of older workers; upgrade them".into());
                 }

@@ -1,7 +1,6 @@
 //! The other objects that an object names. Pure.
 
-use crate::classify::group_and_kind;
-use crate::inventory;
+use inventory::group_and_kind;
 use objects::views::{HorizontalPodAutoscaler, Object, PersistentVolumeClaim};
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
@@ -91,7 +90,7 @@ pub(crate) fn of(object: &Value) -> BTreeSet<Reference> {
     {
         found.retain(|reference| reference.kind != "StorageClass");
     }
-    let scaled = crate::pods::WORKLOADS
+    let scaled = inventory::pods::WORKLOADS
         .into_iter()
         .find(|kind| *kind == HorizontalPodAutoscaler::of(object).spec().scale_target_ref().kind());
     found.extend(scaled.map(|kind| {

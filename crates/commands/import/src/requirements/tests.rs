@@ -9,7 +9,7 @@ const SITE: &str = "Ingress x spec: {ingressClassName: nginx}";
 fn parse(lines: &str) -> Vec<Value> {
     let object = |line: &str| {
         let mut parts = line.trim().splitn(3, ' ');
-        let (resource, name) = (crate::inventory::resource(parts.next().unwrap()), parts.next().unwrap());
+        let (resource, name) = (inventory::resource(parts.next().unwrap()), parts.next().unwrap());
         let mut object: Value = serde_saphyr::from_str(&format!("{{{}}}", parts.next().unwrap_or(""))).unwrap();
         let (namespace, name) =
             name.split_once('/').unwrap_or((if resource.namespaced { "default" } else { "" }, name));
@@ -138,7 +138,8 @@ fn only_a_rule_that_admitted_the_controller_admits_the_proxy() {
     let policy = entry(&format!("NetworkPolicy x spec: {{ingress: [{}, {}]}}\n{NGINX}", from("edge"), from("other")))
         .object
         .unwrap();
-    let admits = policy.items("spec.ingress").iter().map(|rule| rule.items("from").contains(&policies::proxy_peer()));
+    let admits =
+        policy.items("spec.ingress").iter().map(|rule| rule.items("from").contains(&compose::peers::proxy_peer()));
     assert_eq!(Vec::from_iter(admits), [true, false]);
 }
 

@@ -2,19 +2,20 @@
 
 use super::webhooks::{GUARDS, fails_open};
 use super::writer::Writer;
-use crate::copy::{Local, Transfer};
-use crate::data::{Location, Volume};
 use crate::readiness::{self, Waiting};
-use crate::report::{Action, Category, Entry, Outcome, Report};
-use crate::{hold, pods};
+use crate::report::Report;
 use anyhow::{Context, Result};
 use cli_support::eprintln;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
+use inventory::entry::{Action, Category, Entry, Outcome};
+use inventory::volume::{Location, Volume};
+use inventory::{hold, pods};
 use objects::Value;
 use objects::compose::CopyCommand;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use volume_copy::{Local, Transfer};
 
 const MOUNT_MIN: Duration = Duration::from_secs(60);
 

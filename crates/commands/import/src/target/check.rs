@@ -2,17 +2,18 @@
 
 use super::{DIGEST, body, digest, may_change, update};
 use crate::classify::definition_of;
-use crate::compose::WORKLOADS;
-use crate::hold;
 use crate::ingress::controllers::keep_inherited;
-use crate::inventory::Inventory;
-use crate::report::{Action, Category, Entry, Report};
+use crate::report::Report;
 use anyhow::Result;
 use bytes::Bytes;
 use cli_support::discovery::{Catalog, Resource};
 use cli_support::progress::Progress;
 use cli_support::rest::{self, JSON, Rest};
+use compose::WORKLOADS;
 use http::{Method, Response, StatusCode, header};
+use inventory::Inventory;
+use inventory::entry::{Action, Category, Entry};
+use inventory::hold;
 use objects::views::{Object, ObjectList, Secret, Service, Workload};
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
@@ -160,7 +161,7 @@ fn follow_project(report: &mut Report, namespace: &str, cluster: &Inventory) {
             let succeeds = |other: &str| other == kind || (WORKLOADS.contains(&other) && WORKLOADS.contains(&kind));
             let Some(entry) = report.entries.iter_mut().find(|entry| entry.name == name && succeeds(&entry.kind))
             else {
-                let resource = crate::inventory::resource(kind).name;
+                let resource = inventory::resource(kind).name;
                 let note = format!("it stays in effect until `kubectl delete -n {namespace} {resource}/{name}`");
                 report.entries.push(Entry::about(kind, name, Category::Leftover, note));
                 continue;

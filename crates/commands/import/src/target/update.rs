@@ -1,9 +1,9 @@
 //! The request that brings an imported object up to date. Pure.
 
-use crate::classify::group_and_kind;
 use crate::clean::ASSIGNED_ANNOTATIONS;
 use cli_support::rest::{JSON, MERGE_PATCH};
 use http::Method;
+use inventory::group_and_kind;
 use objects::views::{Object, Secret};
 use objects::{Value, ValueExt};
 
@@ -25,7 +25,7 @@ fn has_assigned_fields(object: &Value) -> bool {
 /// A move stops the workloads of the source cluster, which must not stop them in the target too. Returns whether
 /// `wanted` was changed for that.
 pub(super) fn keep_running(wanted: &mut Value, present: &Value) -> bool {
-    if crate::pods::spec(wanted).is_none() || Object::of(wanted).uid().is_empty() {
+    if inventory::pods::spec(wanted).is_none() || Object::of(wanted).uid().is_empty() {
         return false;
     }
     for (field, stopped) in [("spec.replicas", Value::from(0)), ("spec.suspend", Value::from(true))] {

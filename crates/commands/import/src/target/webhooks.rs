@@ -1,9 +1,10 @@
 //! Finds the workloads that serve the imported webhooks and aggregated APIs. They start before all others. Pure.
 
 use crate::classify::is_built_in;
-use crate::pods;
-use crate::report::{Category, Report};
+use crate::report::Report;
 use crate::requirements::referents;
+use inventory::entry::Category;
+use inventory::pods;
 use objects::views::{FailurePolicy, MutatingWebhookConfiguration, Object};
 use objects::{Value, ValueExt};
 

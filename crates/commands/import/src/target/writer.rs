@@ -2,12 +2,12 @@
 
 use super::{DIGEST, body, digest, may_change, update};
 use crate::classify::is_built_in;
-use crate::hold;
-use crate::report::{Entry, Outcome};
 use anyhow::{Context, Result};
 use cli_support::discovery::{Catalog, Resource};
 use cli_support::rest::{self, JSON, Rest};
 use http::Method;
+use inventory::entry::{Entry, Outcome};
+use inventory::hold;
 use objects::views::{ManagedFieldsEntry, Object, OwnerReference};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,231 @@
+//! Gives each volume and each directory of a project its claim. A claim of an earlier import keeps its name and its use.
+
+use super::fields::{is_true, label};
+use super::{Model, files};
+use inventory::Inventory;
+use inventory::target::DIGEST;
+use objects::views::{Deployment, PersistentVolumeClaim};
+use objects::{Value, ValueExt, json};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
+
+/// On a claim: the JSON list of its origins. Earlier releases wrote none.
+const ORIGINS: &str = "import.balsa.dev/origins";
+/// On a claim: the name of its volume in Docker, which stays when the key in the file changes.
+const DOCKER_VOLUME: &str = "import.balsa.dev/docker-volume";
+const CLAIM_SIZE: &str = "1Gi";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Origin {
+    /// By its key in the file.
+    Volume(String),
+    Directory(String),
+    Anonymous {
+        service: String,
+        target: String,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) claim: String,
+    /// Empty for the whole claim.
+    pub(crate) sub_path: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Claims {
+    pub(crate) places: BTreeMap<Origin, Place>,
+    pub(crate) notes: Vec<String>,
+}
+
+fn short_digest(text: &str) -> String {
+    Sha256::digest(text).iter().take(3).map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl Origin {
+    /// `None` for a mount that no claim can hold.
+    pub(crate) fn of(service: &str, mount: &Value) -> Option<Origin> {
+        match (mount.text("type"), mount.text("source")) {
+            ("volume", "") => {
+                let service = mount.at(super::OWNER).as_str().unwrap_or(service).into();
+                Some(Origin::Anonymous { service, target: mount.text("target").into() })
+            }
+            ("volume", key) => Some(Origin::Volume(key.into())),
+            ("bind", path) if !path.starts_with('/') => Some(Origin::Directory(path.into())),
+            _ => None,
+        }
+    }
+
+    /// Different origins can have the same one.
+    fn plain_name(&self) -> String {
+        match self {
+            Origin::Volume(key) => label(key),
+            Origin::Anonymous { service, target } => label(&format!("{}{target}", label(service))),
+            Origin::Directory(source) => {
+                let path = source.trim_start_matches("./").trim_end_matches('/');
+                let name = label(&format!("bind-{path}"));
+                if name == format!("bind-{path}") { name } else { format!("{name}-{}", short_digest(path)) }
+            }
+        }
+    }
+
+    /// Its path in another origin that has the same data.
+    fn inside(&self, outer: &Origin, model: &Model) -> Option<String> {
+        match (self, outer) {
+            (Origin::Directory(inner), Origin::Directory(outer)) => {
+                let rest = Path::new(inner).strip_prefix(outer).ok()?;
+                rest.components().all(|part| part != Component::ParentDir).then(|| rest.display().to_string())
+            }
+            (Origin::Volume(one), Origin::Volume(other)) if model.docker_volume(one) == model.docker_volume(other) => {
+                Some(String::new())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn recorded_origins(claim: &Value) -> Vec<Origin> {
+    claim.annotation(ORIGINS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// The claim that an earlier import gave to this mount.
+fn earlier_claim(
+    origin: &Origin,
+    (service, target): (&str, &str),
+    model: &Model,
+    cluster: &Inventory,
+) -> Option<String> {
+    let namespace = &model.namespace;
+    let claims = || cluster.all("PersistentVolumeClaim", namespace);
+    let lists_it = |claim: &&Value| recorded_origins(claim).contains(origin);
+    let has_its_name = |claim: &&Value| matches!(origin, Origin::Volume(key) if claim.annotation(DOCKER_VOLUME) == Some(&model.docker_volume(key)));
+    let unlisted = |name: &str| {
+        claims().find(|claim| PersistentVolumeClaim::of(claim).name() == name && claim.annotation(ORIGINS).is_none())
+    };
+    // Earlier releases named a directory's claim after the path as it was written.
+    let mounted = || {
+        let workload = super::earlier_workload(cluster, namespace, &label(service))?;
+        let spec = Deployment::of(workload).spec().template().spec();
+        let mut mounts = spec.containers().first()?.volume_mounts().iter();
+        let mount = mounts.find(|mount| Path::new(mount.mount_path()) == Path::new(target))?;
+        let volume = spec.volumes().iter().find(|volume| volume.name() == mount.name())?;
+        let name = volume.persistent_volume_claim().claim_name();
+        let is_directory = matches!(origin, Origin::Directory(_)) && name.starts_with("bind-");
+        unlisted(name).filter(|claim| is_directory && claim.annotation(DIGEST).is_some())
+    };
+    let claim = claims()
+        .find(lists_it)
+        .or_else(|| claims().find(has_its_name))
+        .or_else(|| unlisted(&origin.plain_name()))
+        .or_else(mounted)?;
+    Some(PersistentVolumeClaim::of(claim).name().into())
+}
+
+impl Claims {
+    pub(crate) fn assign(model: &Model, services: &BTreeMap<String, Value>, cluster: &Inventory) -> Claims {
+        let (mut claims, mut all, mut written) = (Claims::default(), BTreeSet::new(), BTreeSet::new());
+        // A directory that is no longer mounted still holds those inside it.
+        for claim in cluster.all("PersistentVolumeClaim", &model.namespace) {
+            for origin in recorded_origins(claim).into_iter().filter(|origin| matches!(origin, Origin::Directory(_))) {
+                claims.places.insert(
+                    origin,
+                    Place { claim: PersistentVolumeClaim::of(claim).name().into(), sub_path: String::new() },
+                );
+            }
+        }
+        for (service, mount) in
+            services.iter().flat_map(|(name, one)| one.items("volumes").iter().map(move |mount| (name, mount)))
+        {
+            let Some(origin) = Origin::of(service, mount) else { continue };
+            if let Origin::Directory(source) = &origin {
+                let local = model.local(source);
+                if local.is_file() || (!local.exists() && files::names_a_file(source, mount.text("target"))) {
+                    continue;
+                }
+            }
+            if let Some(claim) = earlier_claim(&origin, (service, mount.text("target")), model, cluster) {
+                claims.places.insert(origin.clone(), Place { claim, sub_path: String::new() });
+            }
+            if !is_true(mount.at("read_only")) {
+                written.insert(origin.clone());
+            }
+            all.insert(origin);
+        }
+        // A mount of the whole project is source code, which does not change the settings next to it.
+        let is_written = |origin: &Origin| {
+            let is_project = |other: &Origin| *other == Origin::Directory("./".into());
+            written.iter().any(|other| {
+                other.inside(origin, model).is_some() || (origin.inside(other, model).is_some() && !is_project(other))
+            })
+        };
+        // A directory precedes those in it.
+        for origin in all {
+            let is_copied =
+                matches!(&origin, Origin::Directory(source) if files::small_directory(&model.local(source)).is_some());
+            if !is_copied || is_written(&origin) {
+                claims.add(origin, model, cluster);
+            }
+        }
+        claims
+    }
+
+    fn add(&mut self, origin: Origin, model: &Model, cluster: &Inventory) {
+        let mut others = self.places.iter().filter(|(other, place)| **other != origin && place.sub_path.is_empty());
+        let shared = others.clone().rev().find_map(|(other, place)| {
+            Some(Place { claim: place.claim.clone(), sub_path: origin.inside(other, model)? })
+        });
+        if let Some(Place { claim, .. }) = self.places.get(&origin) {
+            match shared {
+                Some(shared) if shared.claim != *claim => self.notes.push(format!(
+                    "the claims {claim} and {} share files in Docker, but stay separate, because {claim} exists in the target",
+                    shared.claim
+                )),
+                None if others.any(|(_, place)| place.claim == *claim) => self.notes.push(format!(
+                    "an earlier import gave several volumes the claim {claim}, and they still share it; rename one, and copy its data"
+                )),
+                _ => {}
+            }
+            return;
+        }
+        let mut claim = origin.plain_name();
+        if others.any(|(_, place)| place.claim == claim)
+            || cluster.get("PersistentVolumeClaim", &model.namespace, &claim).is_some()
+        {
+            claim = format!("{claim}-{}", short_digest(&json!(origin).to_string()));
+        }
+        self.places.insert(origin, shared.unwrap_or(Place { claim, sub_path: String::new() }));
+    }
+
+    pub(crate) fn origins_of<'a>(&'a self, claim: &'a str) -> impl Iterator<Item = &'a Origin> {
+        self.places
+            .iter()
+            .filter(move |(_, place)| place.claim == claim && place.sub_path.is_empty())
+            .map(|(origin, _)| origin)
+    }
+
+    /// A claim that exists keeps its size and its access modes.
+    pub(crate) fn object(&self, model: &Model, name: &str, present: Option<&Value>) -> Value {
+        let spec = match present {
+            Some(claim) => {
+                json!({"accessModes": PersistentVolumeClaim::of(claim).spec().access_modes(), "resources": PersistentVolumeClaim::of(claim).spec().resources()})
+            }
+            None => json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}),
+        };
+        let mut claim = super::object("v1", "PersistentVolumeClaim", name, spec);
+        PersistentVolumeClaim::edit(&mut claim)
+            .metadata()
+            .annotations()
+            .set(json!({ORIGINS: json!(Vec::from_iter(self.origins_of(name))).to_string()}));
+        if let Some(Origin::Volume(key)) = self.origins_of(name).next() {
+            PersistentVolumeClaim::edit(&mut claim)
+                .metadata()
+                .annotations()
+                .insert(DOCKER_VOLUME, model.docker_volume(key));
+        }
+        claim
+    }
+}

@@ -1,0 +1,199 @@
+//! What `balsa deploy` builds, routes and adds.
+
+use super::*;
+use crate::release::{self, Release};
+
+fn model(files: &[(&str, &str)]) -> Model {
+    let dir = tempfile::tempdir().unwrap();
+    write(&dir.path().join("shop"), files);
+    Model::read_with(&dir.path().join("shop"), Variables::default()).unwrap()
+}
+
+fn project(services: &str) -> Model {
+    model(&[("compose.yaml", &format!("services: {{{services}}}"))])
+}
+
+fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, Release)> {
+    deployed_to(&Inventory::default(), project(services), host, volumes)
+}
+
+/// Deploys over an earlier release, whose claims are bound by then.
+fn after(earlier: &Release, model: Model) -> Release {
+    let mut objects = Vec::from_iter(earlier.report.entries.iter().filter_map(|entry| entry.object.clone()));
+    for claim in objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
+        claim.object("metadata.annotations").insert(objects::storage::SELECTED_NODE.into(), "n".into());
+    }
+    deployed_to(&objects.into_iter().collect(), model, "", Value::Null).unwrap().1
+}
+
+/// Each built image declares the port 8080 and these volumes. Returns the routes as text.
+fn deployed_to(cluster: &Inventory, mut model: Model, host: &str, volumes: Value) -> Result<(String, Release)> {
+    let options = Options::default();
+    let settings = serde_json::from_value(json!({"ExposedPorts": {"8080/tcp": {}}, "Volumes": volumes}))?;
+    for build in model.builds(&options)? {
+        model.use_image(&build.service, "built", &settings, &["linux/aarch64".into()]);
+    }
+    let hosts = host.split_whitespace().map(str::parse).collect::<Result<Vec<_>>>()?;
+    let routes = model.route(&hosts, &options, &mut Vec::new())?;
+    let shown = Vec::from_iter(routes.iter().map(|route| format!("{} {}:{}", route.path, route.service, route.port)));
+    Ok((shown.join(", "), release::translate(&mut model, &routes, cluster, &options)?))
+}
+
+fn find(release: &Release, kind: &str, name: &str) -> Value {
+    let entry = release.report.entries.iter().find(|entry| entry.kind == kind && entry.name.starts_with(name));
+    entry.and_then(|entry| entry.object.clone()).unwrap_or_default()
+}
+
+#[test]
+fn a_build_follows_includes_and_overrides() {
+    let model = model(&[
+        (
+            "compose.yaml",
+            "include: [api/compose.yaml]\nservices: {web: {build: web, image: w, platform: linux/arm64, depends_on: [z]}}",
+        ),
+        (
+            "compose.override.yaml",
+            "services: {web: {build: {dockerfile: F, args: [A, B, C=-x y], cache_to: [x], secrets: [s]}}}\nsecrets: {s: {environment: A}}",
+        ),
+        ("api/compose.yaml", "services: {z: {build: {target: last, no_cache: true}}, off: {build: ., profiles: [p]}}"),
+        (".env", "A=1"),
+    ]);
+    let [api, web] = &model.builds(&Options::default()).unwrap()[..] else { panic!() };
+    assert!(api.recipe.context.ends_with("/shop/api") && api.recipe.flags == ["--target=last", "--no-cache"]);
+    assert!(web.recipe.dockerfile.as_ref().unwrap().ends_with("shop/web/F") && web.platforms == ["linux/arm64"]);
+    assert_eq!(
+        web.recipe.flags,
+        ["--build-arg=A=1", "--build-arg=C=-x y", "--secret=id=s,env=BALSA_BUILD_SECRET_0", "--tag=w"]
+    );
+    assert_eq!(web.warnings, ["build.cache_to is not supported, and is ignored"]);
+}
+
+#[test]
+fn a_host_leads_to_the_evident_service_or_is_rejected() {
+    for (services, host, expected) in [
+        ("web: {build: .}, db: {image: d, ports: ['5432:5432']}", "A.test.", "/ web:8080"),
+        ("api: {build: .}, web: {image: n, ports: ['80:81', '443:443']}", "a.test", "/ web:81"),
+        ("api: {build: .}, web: {build: .}", "a.test", "could lead to api, web"),
+        ("api: {build: .}, web: {build: .}", "a.test=web b.test=api:9", "/ web:8080, / api:9"),
+        ("web: {image: n, ports: ['443:8443']}", "a.test", "--host a.test=web:PORT"),
+        ("web: {build: ., labels: [traefik.http.routers.r.entrypoints=inner]}", "a.test", "inner may be private"),
+        (
+            "web: {build: ., labels: [traefik.http.routers.r.entrypoints=in]}, t: {image: traefik, command: ['--entryPoints.in.address=:80']}",
+            "a.test",
+            "/ web:8080",
+        ),
+        ("web: {image: n, ports: ['80:80']}, tool: {image: t, labels: [RULE']}", "b.test", "could lead to tool, web"),
+        ("web: {build: .}, tool: {image: t, labels: [RULE']}", "b.test", "could lead to tool, web"),
+        (
+            "web: {build: ., labels: [RULE || (Host(`b.test`) && PathPrefix(`/v1`))']}",
+            "a.test b.test",
+            "/ web:8080, /v1 web:8080",
+        ),
+        ("web: {build: .}", "https://a.test", "without a scheme"),
+        ("web: {build: .}", "a.test a.test", "two services for one path"),
+        (
+            "web: {build: ., labels: [RULE']}, api: {image: a, labels: [RULE && PathPrefix(`/v1`)', traefik.http.services.a.loadbalancer.server.port=9]}",
+            "a.test",
+            "/ web:8080, /v1 api:9",
+        ),
+        ("web: {build: ., labels: [RULE && ClientIP(`10.0.0.0/8`)']}", "b.test=web", "matches more than"),
+        ("web: {build: ., labels: [RULE && !PathPrefix(`/admin`)']}", "a.test", "matches more than"),
+        ("web: {build: ., labels: [traefik.http.routers.r.middlewares=login@file]}", "a.test", "middleware login@file"),
+        (
+            "web: {build: ., labels: [traefik.http.routers.r.middlewares=z, traefik.http.middlewares.z.compress=true]}",
+            "a.test",
+            "/ web:8080",
+        ),
+    ] {
+        let services = services.replace("RULE", "'traefik.http.routers.r.rule=Host(`a.test`)");
+        let found =
+            deployed(&services, host, Value::Null).map_or_else(|error| format!("{error:#}"), |(routes, _)| routes);
+        assert!(found.contains(expected), "{services}: {found}");
+    }
+}
+
+#[test]
+fn nothing_else_takes_the_ports_of_the_proxy() {
+    let services = "web: {build: ., ports: ['80-81:90-91'], depends_on: [proxy]}, proxy: {image: 'traefik:v3', ports: ['443:443']}";
+    let (_, release) = deployed(services, "a.test", Value::Null).unwrap();
+    let published = find(&release, "Service", "web-published");
+    assert_eq!(
+        published["spec"]["ports"],
+        json!([{"name": "tcp-81", "port": 81, "targetPort": "tcp-81", "protocol": "TCP"}])
+    );
+    assert!(
+        release
+            .report
+            .entries
+            .iter()
+            .all(|entry| entry.category == Category::Translated && !entry.name.contains("proxy"))
+    );
+}
+
+#[test]
+fn only_a_service_that_writes_to_a_volume_stops_before_its_update() {
+    let strategy = |more: &str, volumes: Value| {
+        let (_, release) = deployed(&format!("web: {{build: ., {more}}}"), "", volumes).unwrap();
+        find(&release, "Deployment", "web").text("spec.strategy.type").to_string()
+    };
+    assert_eq!(
+        [strategy("", json!({"/tmp": {}})), strategy("volumes: ['v:/v:ro']", json!({"/v/": {}}))],
+        ["RollingUpdate"; 2]
+    );
+    assert_eq!([strategy("", json!({"/data": {}})), strategy("volumes: ['v:/v']", Value::Null)], ["Recreate"; 2]);
+}
+
+#[test]
+fn each_version_has_its_own_secret_and_no_pod_waits_for_another() {
+    let release = |value: u8| {
+        let services = format!(
+            "web: {{build: ., image: w, environment: [A={value}], depends_on: [db, seed]}}, db: {{image: d}}, seed: {{image: w, command: s}}"
+        );
+        deployed(&services, "", Value::Null).unwrap().1
+    };
+    let (old, new) = (release(1), release(2));
+    let (secret, pod) =
+        (find(&new, "Secret", "web-env"), find(&new, "Deployment", "web")["spec"]["template"]["spec"].take());
+    assert_ne!(secret["metadata"]["name"], find(&old, "Secret", "web-env")["metadata"]["name"]);
+    assert_eq!(pod["containers"][0]["envFrom"][0]["secretRef"]["name"], secret["metadata"]["name"]);
+    assert_eq!(pod["containers"][0]["startupProbe"]["tcpSocket"]["port"], 8080);
+    assert!(pod["affinity"].to_string().contains("arm64") && pod["schedulingGates"].is_null());
+    assert_eq!(
+        Vec::from_iter(new.dependencies["web"].iter().map(|one| one.kind)),
+        [WorkloadKind::Deployment, WorkloadKind::Job]
+    );
+    assert_eq!(find(&new, "Job", "seed")["spec"]["template"]["spec"]["containers"][0]["image"], "built");
+}
+
+#[test]
+fn removing_the_host_of_a_dockerfile_publishes_no_port() {
+    let model = || Model::of_dockerfile("/shop/Dockerfile".as_ref()).unwrap();
+    for (host, is_published) in [("", true), ("a.test", false)] {
+        let (_, first) = deployed_to(&Inventory::default(), model(), host, Value::Null).unwrap();
+        let third = after(&after(&first, model()), model());
+        assert_eq!(find(&third, "Service", "shop-published").is_object(), is_published);
+    }
+}
+
+#[test]
+fn the_old_published_port_reaches_the_new_version() {
+    let (_, first) = deployed("web: {build: ., ports: ['81:8080']}", "", Value::Null).unwrap();
+    let changed = || project("web: {build: ., ports: ['82:8080']}");
+    let second = after(&first, changed());
+    assert!(find(&second, "Deployment", "web").to_string().contains("tcp-81"));
+    assert_eq!(find(&after(&second, changed()), "Deployment", "web"), find(&second, "Deployment", "web"));
+}
+
+#[test]
+fn the_first_of_several_published_ports_is_probed() {
+    let (_, release) = deployed("web: {build: ., ports: ['443:443', '81:3000', '82:9229']}", "", Value::Null).unwrap();
+    let pod = &find(&release, "Deployment", "web")["spec"]["template"]["spec"];
+    assert_eq!(pod["containers"][0]["startupProbe"]["tcpSocket"]["port"], 3000);
+}
+
+#[test]
+fn a_tenants_second_run_does_not_restart_services_that_share_a_volume() {
+    let services = "a: {build: ., volumes: ['v:/v']}, b: {build: ., volumes: ['v:/v']}";
+    let (_, first) = deployed(services, "", Value::Null).unwrap();
+    assert_eq!(find(&after(&first, project(services)), "Deployment", "a"), find(&first, "Deployment", "a"));
+}

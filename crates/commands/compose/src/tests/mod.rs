@@ -1,0 +1,18 @@
+//! Translations of small projects. The crate `import` tests each key, together with its report.
+
+mod deploying;
+mod generated;
+
+use super::*;
+use std::path::Path;
+
+fn write(directory: &Path, files: &[(&str, &str)]) {
+    for (name, text) in files {
+        std::fs::create_dir_all(directory.join(name).parent().unwrap()).unwrap();
+        std::fs::write(directory.join(name), text).unwrap();
+    }
+}
+
+fn translated(source: &Path, cluster: &Inventory) -> Result<Translation> {
+    translate(&Model::read_with(source, Variables::default())?, cluster, &Options::default())
+}
