@@ -1,6 +1,6 @@
 //! Recognizes the components of Kubernetes and k3s whose work Balsa does itself.
 
-use inventory::group_and_kind;
+use inventory::{group_and_kind, pods};
 use objects::views::{Object, RoleBinding, Secret};
 use objects::{Value, ValueExt};
 
@@ -85,6 +85,16 @@ const ADD_ONS: [AddOn; 9] = [
         note: "Control plane of the source: the masters need none of its settings",
     },
 ];
+/// The add-ons that run in any namespace, by the start of their images' paths. They would compete with the workers for the hosts.
+const BY_IMAGE: [(&[&str], &str); 4] = [
+    (
+        &["cilium/cilium", "cilium/operator", "cilium/hubble-", "cilium/clustermesh-"],
+        "Cilium: workers route pod traffic, and enforce NetworkPolicy",
+    ),
+    (&["calico/", "tigera/operator"], "Calico: workers route pod traffic, and enforce NetworkPolicy"),
+    (&["metallb/", "bitnami/metallb-"], "MetalLB: workers announce the addresses of `loadBalancerPool`"),
+    (&["rancher/system-upgrade-controller"], "system-upgrade-controller: use `balsa upgrade`"),
+];
 const SYSTEM_NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-flannel", "local-path-storage"];
 /// No add-on has objects of these kinds that the import could drop.
 const USERS_KINDS: [&str; 11] = [
@@ -103,6 +113,13 @@ const USERS_KINDS: [&str; 11] = [
 
 pub(crate) fn is_of_nginx(object: &Value) -> bool {
     object.label("app.kubernetes.io/name") == Some("ingress-nginx")
+}
+
+fn replacement_by_image(workload: &Value) -> Option<&'static str> {
+    let images =
+        Vec::from_iter(pods::spec(workload)?.containers().iter().map(|container| format!("/{}", container.image())));
+    let is_used = |start: &&str| images.iter().any(|image| image.contains(&format!("/{start}")));
+    BY_IMAGE.iter().find(|(starts, _)| starts.iter().any(is_used)).map(|(_, note)| *note)
 }
 
 /// The built-in feature that replaces this object.
@@ -130,7 +147,7 @@ pub(crate) fn replacement(object: &Value) -> Option<&'static str> {
     let matches = |add_on: &&AddOn| {
         (chart.is_some() && add_on.chart == chart) || (is_system && add_on.names.iter().any(is_named))
     };
-    ADD_ONS.iter().find(matches).map(|add_on| add_on.note)
+    ADD_ONS.iter().find(matches).map(|add_on| add_on.note).or_else(|| replacement_by_image(object))
 }
 
 /// Why an object that only a replaced component reads would have no effect.
@@ -142,6 +159,15 @@ pub(crate) fn orphaned(object: &Value, has_traefik: bool) -> Option<&'static str
         ("helm.cattle.io", _) => {
             Some("the Helm controller of k3s is not included; manage the release with `helm upgrade`")
         }
+        ("cilium.io" | "projectcalico.org" | "crd.projectcalico.org" | "operator.tigera.io", kind)
+            if !kind.starts_with("TracingPolicy") =>
+        {
+            Some("Cilium and Calico do not run, so it has no effect; rewrite a policy as a NetworkPolicy")
+        }
+        ("metallb.io", _) => {
+            Some("MetalLB does not run; set `loadBalancerPool` in the ConfigMap kube-system/balsa-network")
+        }
+        ("upgrade.cattle.io", _) => Some("system-upgrade-controller does not run; use `balsa upgrade`"),
         ("", "ConfigMap") if Object::of(object).name() == "coredns-custom" => Some("CoreDNS rules are not applied"),
         _ => None,
     }

@@ -65,6 +65,34 @@ fn each_object_has_its_category() {
 }
 
 #[test]
+fn add_ons_that_would_take_over_the_hosts_do_not_run_unchanged() {
+    let category =
+        |object: Value| all(vec![object]).entries.into_iter().find(|entry| entry.name == "a").unwrap().category;
+    let metadata = json!({"name": "a", "namespace": "any"});
+    for (image, expected) in [
+        ("quay.io/cilium/cilium:v1.16", Category::Replaced),
+        ("calico/node", Category::Replaced),
+        ("mirror.test/metallb/speaker@sha256:0", Category::Replaced),
+        ("rancher/system-upgrade-controller:v0.14", Category::Replaced),
+        ("quay.io/cilium/starwars", Category::Unchanged),
+    ] {
+        let spec = json!({"template": {"spec": {"containers": [{"image": image}]}}});
+        assert_eq!(
+            category(json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": metadata, "spec": spec})),
+            expected,
+            "{image}"
+        );
+    }
+    for (version, kind) in [
+        ("cilium.io/v2", "CiliumNetworkPolicy"),
+        ("crd.projectcalico.org/v1", "NetworkPolicy"),
+        ("metallb.io/v1beta1", "IPAddressPool"),
+    ] {
+        assert_eq!(category(json!({"apiVersion": version, "kind": kind, "metadata": metadata})), Category::Unsupported);
+    }
+}
+
+#[test]
 fn objects_are_created_after_what_they_need() {
     let report = report();
     let mut kinds: Vec<&str> =
