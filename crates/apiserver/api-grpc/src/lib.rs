@@ -285,6 +285,6 @@ impl Objects for ObjectsService {
         raw: tonic::Request<tonic::Streaming<pb::ExecRequest>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
         let sender = sender(&raw)?;
-        streams::exec(&self.front, sender, raw.into_inner()).await
+        streams::exec(&self.front, sender, raw).await
     }
 }

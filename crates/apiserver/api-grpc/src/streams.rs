@@ -158,8 +158,10 @@ pub(crate) async fn logs(
 pub(crate) async fn exec(
     front: &Front,
     sender: Sender,
-    mut incoming: Streaming<pb::ExecRequest>,
+    raw: tonic::Request<Streaming<pb::ExecRequest>>,
 ) -> Result<Response<Outgoing<dp::Frame>>, Status> {
+    let what = if raw.metadata().get("balsa-attach").is_some_and(|value| value == "true") { "attach" } else { "exec" };
+    let mut incoming = raw.into_inner();
     let first = tokio::time::timeout(START_PATIENCE, incoming.next()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first exec message"))?;
     let start = first.ok_or_else(|| required("start"))??.start.ok_or_else(|| required("start"))?;
@@ -169,7 +171,7 @@ pub(crate) async fn exec(
         ("tty".into(), start.tty.to_string()),
     ];
     params.extend(start.command.into_iter().map(|word| ("command".to_string(), word)));
-    let mut request = pod_request(front, sender, "exec", start.namespace, start.pod, params).await?;
+    let mut request = pod_request(front, sender, what, start.namespace, start.pod, params).await?;
     request.verb = Verb::Create;
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
         return Err(Status::internal("unexpected result for a stream request"));

@@ -2,15 +2,9 @@
 
 use crate::pod_choice;
 use crate::user::{self, Scope};
-use anyhow::{Result, bail};
-use cli_support::connection::cluster;
+use anyhow::Result;
 use cli_support::output;
-use protos::observe::observe_client::ObserveClient;
 use protos::observe::{LogLine, SearchLogsRequest};
-use std::time::{Duration, Instant};
-
-const RECONNECT_AFTER: Duration = Duration::from_millis(500);
-const RECONNECT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -68,7 +62,7 @@ fn shown(line: &LogLine, args: &Args) -> Vec<u8> {
 
 async fn search(args: &Args, pod: String) -> Result<()> {
     let access = args.scope.at.access()?;
-    let mut request = SearchLogsRequest {
+    let request = SearchLogsRequest {
         namespace: if args.all_namespaces { "" } else { args.scope.namespace(&access) }.into(),
         label_selector: args.selector.clone().unwrap_or_default(),
         pod,
@@ -77,31 +71,9 @@ async fn search(args: &Args, pod: String) -> Result<()> {
         since_ns: args.since.map_or(0, |ms| (cli_support::now().0 - ms).max(0) * 1_000_000),
         follow: args.follow,
     };
-    let (client, mut is_incomplete) = (cluster(&access), false);
-    let mut interrupted: Option<Instant> = None;
-    loop {
-        let opened = client.call(async |channel| ObserveClient::new(channel).search_logs(request.clone()).await).await;
-        if opened.is_err() && interrupted.is_some_and(|since| since.elapsed() < RECONNECT_FOR) {
-            tokio::time::sleep(RECONNECT_AFTER).await;
-            continue;
-        }
-        let mut batches = opened?;
-        let error = loop {
-            let batch = match batches.message().await {
-                Ok(Some(batch)) => batch,
-                Ok(None) if is_incomplete => bail!("the result is incomplete"),
-                Ok(None) => return Ok(()),
-                Err(status) => break status,
-            };
-            batch.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            is_incomplete |= !batch.warnings.is_empty();
-            output::bytes(&batch.lines.iter().flat_map(|line| shown(line, args)).collect::<Vec<u8>>());
-            request.since_ns = batch.lines.last().map_or(request.since_ns, |last| last.time_ns + 1);
-        };
-        eprintln!("warning: the stream was interrupted ({}); resuming", error.message());
-        interrupted = Some(Instant::now());
-        tokio::time::sleep(RECONNECT_AFTER).await;
-    }
+    let print =
+        |lines: &[LogLine]| output::bytes(&lines.iter().flat_map(|line| shown(line, args)).collect::<Vec<u8>>());
+    cli_support::logs::search(&access, request, print).await
 }
 
 pub(crate) fn run(mut args: Args) -> Result<()> {

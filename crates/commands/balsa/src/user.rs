@@ -9,9 +9,7 @@ use cli_support::output::{self, TableFormat};
 use client::Access;
 use objects::views::Object;
 use objects::{Kind, Value, ValueExt, json, registry};
-use protos::dispatch::Frame;
 use protos::objects as pb;
-use std::io::{Read, Write};
 use std::path::PathBuf;
 use tokio_stream::StreamExt;
 
@@ -29,6 +27,8 @@ impl Scope {
         self.namespace.as_deref().or(access.namespace.as_deref()).unwrap_or("default")
     }
 }
+
+pub(crate) use cli_support::output::print_table;
 
 pub(crate) fn key(kind: &Kind, namespace: &str, name: &str) -> pb::Key {
     pb::Key {
@@ -220,16 +220,6 @@ pub(crate) fn get_one(access: &Access, kind: &Kind, namespace: &str, name: &str)
 }
 
 /// Prints rows as wide as they need, columns two spaces apart.
-pub(crate) fn print_table(rows: &[Vec<String>]) {
-    let n_columns = rows.first().map_or(0, Vec::len);
-    let widths: Vec<usize> =
-        (0..n_columns).map(|i| rows.iter().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        println!("{}", cells.collect::<Vec<_>>().join("  ").trim_end());
-    }
-}
-
 pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, output: TableFormat) -> Result<()> {
     let access = scope.at.access()?;
     let namespace = if all { "" } else { scope.namespace(&access) };
@@ -423,49 +413,10 @@ pub(crate) fn exec(scope: &Scope, pod: &str, container: &str, stdin: bool, comma
         container: container.into(),
         command: command.to_vec(),
         stdin,
-        tty: false,
+        ..Default::default()
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let code = runtime.block_on(async {
-        let mut client = objects_client(cluster(&access).connect().await?);
-        let (sender, receiver) = tokio::sync::mpsc::channel(16);
-        sender.send(pb::ExecRequest { start: Some(start), frame: None }).await?;
-        if stdin {
-            let sender = sender.clone();
-            std::thread::spawn(move || {
-                let mut buffer = [0; 8192];
-                while let Ok(n) = std::io::stdin().read(&mut buffer) {
-                    let (channel, data) = if n == 0 { (255, vec![0]) } else { (0, buffer[..n].to_vec()) };
-                    let frame = Some(Frame { channel, data: data.into() });
-                    if sender.blocking_send(pb::ExecRequest { start: None, frame }).is_err() || n == 0 {
-                        return;
-                    }
-                }
-            });
-        }
-        let outgoing = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let mut frames = client.exec(outgoing).await.map_err(told)?.into_inner();
-        while let Some(frame) = frames.next().await {
-            let frame = frame.map_err(told)?;
-            match frame.channel {
-                1 => output::bytes(&frame.data),
-                2 => std::io::stderr().write_all(&frame.data)?,
-                3 => {
-                    let status: Value = serde_json::from_slice(&frame.data)?;
-                    if status.text("status") == "Success" {
-                        return Ok(0);
-                    }
-                    let cause = status.items("details.causes").iter().find(|c| c.text("reason") == "ExitCode");
-                    return match cause.and_then(|cause| cause.text("message").parse::<i32>().ok()) {
-                        Some(code) => Ok(code),
-                        None => bail!("{}", status.text("message")),
-                    };
-                }
-                _ => {}
-            }
-        }
-        bail!("the connection closed before the command exited")
-    })?;
+    let code = runtime.block_on(cli_support::exec::run(&access, start))?;
     if code != 0 {
         std::process::exit(code);
     }

@@ -71,3 +71,13 @@ macro_rules! println {
 macro_rules! eprintln {
     ($text:literal $($rest:tt)*) => { $crate::output::tell(format_args!("{}\n", format_args!($text $($rest)*))) };
 }
+
+pub fn print_table(rows: &[Vec<String>]) {
+    let n_columns = rows.first().map_or(0, Vec::len);
+    let widths: Vec<usize> =
+        (0..n_columns).map(|i| rows.iter().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
+    for row in rows {
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        println!("{}", cells.collect::<Vec<_>>().join("  ").trim_end());
+    }
+}
