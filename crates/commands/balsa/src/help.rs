@@ -3,7 +3,7 @@
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Deploy an application", &["deploy", "apply", "rollout", "image", "import", "start", "volume", "delete"]),
+    ("Deploy an application", &["deploy", "app", "apply", "rollout", "image", "import", "start", "volume", "delete"]),
     ("Inspect and debug", &["status", "get", "describe", "logs", "exec", "top", "ui", "explain", "plan"]),
     ("Set up a host", &["init", "join", "doctor", "master", "worker"]),
     ("Operate the cluster", &["members", "network", "upgrade", "backup", "recover", "rejoin"]),

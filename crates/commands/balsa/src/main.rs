@@ -124,13 +124,19 @@ enum Command {
     Rejoin(rejoin::Args),
     /// Build a Dockerfile or a Compose project, and run it in the cluster.
     ///
-    /// Pushes the images to the built-in registry, waits for the rollout, and prints the URL. A service that is no longer in
-    /// the file is deleted, and its volumes stay. Exits with 1 if a service does not become ready.
+    /// Checks the changes, pushes the images to the built-in registry, waits until the release works, and prints the URL. A
+    /// release that fails is rolled back, and the command exits with 1. A service that is no longer in the file is deleted, and
+    /// its volumes stay.
     #[command(after_help = "Examples:\n  \
         balsa deploy --host shop.example.com\n  \
         balsa deploy --dry-run\n  \
-        balsa deploy compose.prod.yaml -n staging --host api.example.com=api:8080")]
-    Deploy(import::deploy::Args),
+        balsa deploy . web --env LOG_LEVEL=debug\n  \
+        balsa deploy -f compose.yaml -f compose.prod.yaml -n staging --host api.example.com=api:8080")]
+    Deploy(Box<deploy::Args>),
+    /// Inspect and operate a project that `balsa deploy` runs.
+    #[command(after_help = "Examples:\n  balsa app ps\n  balsa app logs web --follow\n  balsa app rollback -n shop")]
+    #[command(subcommand)]
+    App(deploy::app::Command),
     /// Import applications from another cluster, from manifests or from a Compose file.
     ///
     /// Prints a report, and changes nothing unless you pass --apply. The source is only read, and the command can be
@@ -345,7 +351,11 @@ fn run() -> u8 {
         Command::Backup(verb) => backup::run(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
-        Command::Deploy(args) => import::deploy::run(&args),
+        Command::Deploy(args) => deploy::run(&args),
+        Command::App(command) => match deploy::app::run(&command) {
+            Ok(code) => return u8::try_from(code).unwrap_or(1),
+            Err(error) => Err(error),
+        },
         Command::Import(args) => import::run(&args),
         Command::Start(args) => import::start::run(&args),
         Command::Volume(verb) => volume_copy::run(verb),

@@ -1,17 +1,13 @@
-//! The `build` sections of a project, and what the built images add to their services. Pure.
+//! The `build` sections of a project. Pure.
 
 use super::fields::{Fields, scalar};
 use super::load::{DEFAULT_CONTEXT, is_remote};
 use super::{Model, Options, enabled_services, running};
 use anyhow::{Context, Result, bail, ensure};
-use image_build::{Recipe, Settings};
-use objects::{Value, ValueExt, json};
+use image_build::Recipe;
+use objects::{Value, ValueExt};
+use std::collections::BTreeSet;
 use std::path::Path;
-
-/// On a service with a built image: the architectures that it has.
-pub(crate) const ARCHITECTURES: &str = "x-balsa-architectures";
-/// A `VOLUME` here holds nothing that must outlast its pod.
-const SCRATCH_PATHS: [&str; 6] = ["/tmp", "/run", "/var/tmp", "/var/run", "/var/cache", "/var/log"];
 
 pub struct Build {
     pub service: String,
@@ -19,6 +15,8 @@ pub struct Build {
     /// Empty unless the file names them.
     pub platforms: Vec<String>,
     pub warnings: Vec<String>,
+    /// This service, and those that only name the same image.
+    pub users: BTreeSet<String>,
 }
 
 fn add_secret(model: &Model, entry: &Value, recipe: &mut Recipe) -> Result<()> {
@@ -81,8 +79,13 @@ fn recipe(model: &Model, fields: &mut Fields) -> Result<Recipe> {
 fn build(model: &Model, name: &str, service: &Value) -> Result<Build> {
     let mut fields = Fields::of("build.", service.at("build").clone());
     let mut recipe = recipe(model, &mut fields)?;
+    let image_name = model.image_name(name);
     // Another Dockerfile of the project can start from this name.
     recipe.flags.extend(scalar(service.at("image")).map(|image| format!("--tag={image}")));
+    let users = model.services().filter(|(other, definition)| {
+        *other == name || (definition.get("build").is_none_or(Value::is_null) && model.image_name(other) == image_name)
+    });
+    let users = users.map(|(name, _)| name.clone()).collect();
     let listed = fields.texts("platforms");
     let platforms = scalar(service.at("platform")).map_or(listed, |only| vec![only]);
     let mut warnings = fields.unsupported();
@@ -96,30 +99,18 @@ fn build(model: &Model, name: &str, service: &Value) -> Result<Build> {
             ));
         }
     }
-    Ok(Build { service: name.into(), recipe, platforms, warnings })
-}
-
-fn add_declared(service: &mut Value, settings: &Settings) {
-    let mut volumes = service.items("volumes").to_vec();
-    let in_memory = service.items("tmpfs").iter().filter_map(|entry| entry.as_str()?.split(':').next());
-    let scratch = Vec::from_iter(in_memory.chain(SCRATCH_PATHS));
-    for path in settings.volumes().map(|path| Path::new("/").join(path)) {
-        let is_mounted = volumes.iter().any(|mount| path == Path::new(mount.text("target")));
-        if !is_mounted
-            && service.at("volumes_from").is_null()
-            && !scratch.iter().any(|scratch| path.starts_with(scratch))
-        {
-            volumes.push(json!({"type": "volume", "target": path.components().as_path()}));
-        }
-    }
-    service.set("volumes", volumes);
-    // With another command, the image's server may not run.
-    if ["command", "entrypoint", "ports", "expose"].iter().all(|key| service.at(key).is_null()) {
-        service.set("expose", settings.tcp_ports());
-    }
+    Ok(Build { service: name.into(), recipe, platforms, warnings, users })
 }
 
 impl Model {
+    /// The name of a service's image on the host that builds it.
+    fn image_name(&self, service: &str) -> String {
+        match self.service(service).get("image").and_then(Value::as_str) {
+            Some(name) if !name.is_empty() => name.trim_end_matches(":latest").into(),
+            _ => format!("{}-{service}", self.name),
+        }
+    }
+
     /// In the order of the starts.
     pub fn builds(&self, options: &Options) -> Result<Vec<Build>> {
         let services = enabled_services(self, options, &mut Vec::new())?;
@@ -128,21 +119,5 @@ impl Model {
         built
             .map(|(name, service)| build(self, name, service).with_context(|| format!("services.{name}.build")))
             .collect()
-    }
-
-    /// Gives `image` to the service that built it, and to those that only name the same image.
-    pub fn use_image(&mut self, builder: &str, image: &str, settings: &Settings, platforms: &[String]) {
-        let name_of = |service: &Value| service.text("image").trim_end_matches(":latest").to_string();
-        let written = self.document.at("services").get(builder).map(name_of).filter(|name| !name.is_empty());
-        let written = written.unwrap_or_else(|| format!("{}-{builder}", self.name));
-        for (name, service) in self.document.object("services") {
-            if name == builder || (service.at("build").is_null() && name_of(service) == written) {
-                drop((service.remove_at("build"), service.remove_at("pull_policy"), service.remove_at("platform")));
-                service.set("image", image);
-                service
-                    .set(ARCHITECTURES, Value::from_iter(platforms.iter().map(|one| image_build::architecture(one))));
-                add_declared(service, settings);
-            }
-        }
     }
 }

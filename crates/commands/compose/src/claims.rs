@@ -164,8 +164,8 @@ impl Claims {
         };
         // A directory precedes those in it.
         for origin in all {
-            let is_copied =
-                matches!(&origin, Origin::Directory(source) if files::small_directory(&model.local(source)).is_some());
+            let is_copied = matches!(&origin, Origin::Directory(source)
+                if model.directory_images.contains_key(source) || files::small_directory(&model.local(source)).is_some());
             if !is_copied || is_written(&origin) {
                 claims.add(origin, model, cluster);
             }

@@ -1,10 +1,12 @@
 //! Translates a Compose project. Format: github.com/compose-spec/compose-spec.
 
+pub mod backends;
 pub mod builds;
 mod claims;
 mod container;
 mod fields;
 mod files;
+pub mod images;
 mod load;
 mod mounts;
 mod network;
@@ -22,7 +24,8 @@ mod words;
 
 pub use fields::label;
 pub use load::variables::Variables;
-pub use load::{Model, is_project};
+pub use load::{Located, Model, Source, is_project, read_env_file};
+pub use network::{NETWORK, network_peers};
 
 use anyhow::{Result, ensure};
 use claims::{Claims, Origin};
@@ -44,7 +47,8 @@ use std::path::PathBuf;
 pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
 /// On a pod template.
 pub const SECRETS_DIGEST: &str = "balsa.dev/compose-digest";
-const NAME: &str = "app.kubernetes.io/name";
+/// On a pod: the name of its workload.
+pub const NAME: &str = "app.kubernetes.io/name";
 /// On a mount that `volumes_from` adds: the service that defines it.
 const OWNER: &str = "x-owner";
 const SERVICES_MAX: usize = 1_000;
@@ -95,6 +99,27 @@ impl Model {
         }
     }
 
+    /// The enabled services, or the named ones with all that they depend on. Naming a service enables its profile.
+    pub fn select(&self, names: &[String], options: &mut Options) -> Result<BTreeSet<String>> {
+        if names.is_empty() {
+            return Ok(enabled_services(self, options, &mut Vec::new())?.into_keys().collect());
+        }
+        let (mut selected, mut pending) = (BTreeSet::new(), Vec::from_iter(names.iter().map(String::as_str)));
+        for name in names {
+            let known = || Vec::from_iter(self.services().map(|(name, _)| name.as_str())).join(", ");
+            ensure!(!self.service(name).is_null(), "the project has no service {name:?}; it has {}", known());
+            options.profiles.extend(texts(self.service(name), "profiles").into_iter().take(1).map(String::from));
+        }
+        while let Some(name) = pending.pop() {
+            if selected.insert(name.to_string()) {
+                pending.extend(running::awaited_by(self.service(name)).into_keys());
+            }
+        }
+        let enabled = enabled_services(self, options, &mut Vec::new())?;
+        selected.retain(|name| enabled.contains_key(name));
+        Ok(selected)
+    }
+
     /// A path of the model on this host.
     fn local(&self, path: &str) -> PathBuf {
         match path.strip_prefix('~').zip(self.variables.values.get("HOME")) {
@@ -119,7 +144,7 @@ fn enabled_services(model: &Model, options: &Options, skipped: &mut Vec<Entry>) 
         model.variables.values.get("COMPOSE_PROFILES").into_iter().flat_map(|all| all.split(',')).map(str::trim);
     let profiles = BTreeSet::from_iter(listed.chain(options.profiles.iter().map(String::as_str)));
     let mut services = BTreeMap::new();
-    for (name, service) in model.document.at("services").as_object().into_iter().flatten() {
+    for (name, service) in model.services() {
         let wanted = texts(service, "profiles");
         if wanted.is_empty() || profiles.contains("*") || wanted.iter().any(|profile| profiles.contains(profile)) {
             services.insert(name.clone(), service.clone());

@@ -19,11 +19,20 @@ pub(crate) struct Mounts<'a> {
     pub(crate) mounts: Vec<Value>,
     /// The volumes that Docker fills from the image.
     pub(crate) filled: BTreeSet<String>,
+    /// The image that has the files of each of these volumes.
+    pub(crate) images: Map<String, Value>,
 }
 
 impl<'a> Mounts<'a> {
     pub(crate) fn of(project: &'a Project, fields: &mut Fields, parts: &'a mut Parts) -> Result<Mounts<'a>> {
-        let mut all = Mounts { project, parts, volumes: Vec::new(), mounts: Vec::new(), filled: BTreeSet::new() };
+        let mut all = Mounts {
+            project,
+            parts,
+            volumes: Vec::new(),
+            mounts: Vec::new(),
+            filled: BTreeSet::new(),
+            images: Map::new(),
+        };
         for entry in fields.list("volumes") {
             all.volume(entry).context("volumes")?;
         }
@@ -105,6 +114,12 @@ impl<'a> Mounts<'a> {
 
     /// A file or a directory that needs no claim.
     fn copy(&mut self, (source, target): (&str, &str), is_read_only: bool) -> Result<()> {
+        if let Some(image) = self.project.model.directory_images.get(source) {
+            let mount = self.add(json!({"emptyDir": {}}), target, true);
+            let name = VolumeMount::of(mount).name().to_string();
+            self.images.insert(name, image.as_str().into());
+            return Ok(());
+        }
         let local = self.project.model.local(source);
         ensure!(local.exists(), "the file {source} is missing");
         if let Some(file) = files::copied(&local, "") {

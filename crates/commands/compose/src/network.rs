@@ -11,7 +11,8 @@ use objects::views::{NetworkPolicySpec, Service, ServicePort, ServiceType};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-const NETWORK: &str = "network.compose.balsa.dev";
+/// With a slash and the name of a network, a label of the pods in it.
+pub const NETWORK: &str = "network.compose.balsa.dev";
 const ALIAS: &str = "alias.compose.balsa.dev";
 /// A Service with a cluster IP must list a port.
 const PLACEHOLDER_PORT: u16 = 9;
@@ -35,6 +36,12 @@ pub(crate) fn aliases(services: &BTreeMap<String, Value>) -> BTreeMap<String, BT
         }
     }
     all
+}
+
+/// The peers of a NetworkPolicy for the networks of a pod.
+pub fn network_peers(pod: objects::views::PodTemplateSpec) -> Vec<Value> {
+    let networks = pod.metadata().labels().keys().filter(|key| key.starts_with(NETWORK));
+    networks.map(|key| json!({"podSelector": {"matchLabels": {key: "true"}}})).collect()
 }
 
 fn service_ports<'a>(ports: impl Iterator<Item = (u16, &'a Port)>) -> Vec<Value> {

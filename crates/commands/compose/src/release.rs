@@ -1,15 +1,17 @@
 //! What `balsa deploy` adds to the translation, so that an update fails no request and can be rolled back. Pure.
 
 use super::Translation;
-use super::builds::ARCHITECTURES;
+use super::backends::{self, Backends};
+use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, has_own_command};
 use super::routes::{Route, only, tcp_ports};
 use super::service::Translated;
-use super::{Model, NAME, Options, earlier_workload, label, object, running};
+use super::{Model, NAME, Options, earlier_workload, object, running};
 use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DEPENDS_ON, Dependency, WorkloadKind};
 use objects::views::{
-    Container, Deployment, Object, PodSpec, PodTemplateSpec, Secret, Service, ServicePort, ServiceType,
+    Container, ContainerPort, Deployment, Job, Object, PodSpec, PodTemplateSpec, Probe, RestartPolicy, Secret, Service,
+    ServicePort, ServiceType,
 };
 use objects::{Value, ValueExt, json};
 use oci::Digest;
@@ -21,33 +23,28 @@ pub const SERVICE: &str = "deploy.balsa.dev/service";
 pub const VERSION: &str = "deploy.balsa.dev/version";
 /// On the workload of a lone Dockerfile that has had a host. Removing the host does not publish its ports.
 const UNPUBLISHED: &str = "deploy.balsa.dev/unpublished";
-/// A pod without a probe must run this long before it counts as working.
-pub const UNPROBED_SECONDS: u64 = 3;
+/// A new version must stay up this long before it counts as working.
+pub const STEADY_SECONDS: u64 = 5;
 /// A stopping pod keeps serving until every node has withdrawn its endpoint.
 const DRAIN_SECONDS: u32 = 2;
 
+/// The path that shows whether each of these services is healthy.
+pub type HealthPaths = BTreeMap<String, String>;
+
 pub struct Release {
-    pub report: Translation,
+    pub translation: Translation,
     /// What each workload waits for, by its name. The command waits, and not the pods, so that a failed database does not
     /// keep other services from moving to another node.
     pub dependencies: BTreeMap<String, Vec<Dependency>>,
+    pub backends: Backends,
 }
 
-fn short_digest(value: &Value) -> String {
+pub fn short_digest(value: &Value) -> String {
     format!("{:.10}", Digest::of(value.to_string().as_bytes()).hex())
 }
 
 fn routed_ports(routes: &[Route], service: &str) -> BTreeSet<u16> {
     routes.iter().filter(|route| route.service == service).map(|route| route.port).collect()
-}
-
-/// The Service of a route, and the name of its port. Names let the old and the new version listen on different ports.
-pub fn backend(routes: &[Route], route: &Route) -> (String, String) {
-    let position = routed_ports(routes, &route.service).range(..route.port).count();
-    (
-        format!("{}-ingress", label(&route.service)),
-        if position == 0 { "http".into() } else { format!("http-{position}") },
-    )
 }
 
 fn is_unpublished(model: &Model, routes: &[Route], cluster: &Inventory) -> bool {
@@ -58,7 +55,10 @@ fn is_unpublished(model: &Model, routes: &[Route], cluster: &Inventory) -> bool 
 /// Without `restart`, a service that shows no sign of being a server runs once, as in Docker.
 fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
     let publishes_exposed = model.files.is_empty() && !is_unpublished(model, routes, cluster);
-    let services = model.document.object("services");
+    let services = model.services_mut();
+    let one_off =
+        services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition == Condition::Complete);
+    let one_off = BTreeSet::from_iter(one_off.map(|(name, _)| name.to_string()));
     let awaited =
         services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition != Condition::Complete);
     let needed = BTreeSet::from_iter(awaited.map(|(name, _)| name.to_string()));
@@ -66,9 +66,17 @@ fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
         let is_routed = !routed_ports(routes, name).is_empty();
         let is_server = !tcp_ports(service).is_empty()
             || !service.at("healthcheck.test").is_null()
-            || (needed.contains(name) && service.at("command").is_null() && service.at("entrypoint").is_null());
-        if is_routed || (is_server && service.text("restart") != "no") {
-            service.set("restart", "always");
+            || ((needed.contains(name) || service.get(HEALTHCHECK).is_some()) && !has_own_command(service));
+        if is_routed || (is_server && service.text("restart") != "no" && !one_off.contains(name)) {
+            running::restart_always(service);
+        }
+        // A command that runs once from a server's image cannot pass the server's check.
+        if let Some(check) = service.get(HEALTHCHECK).cloned()
+            && !one_off.contains(name)
+            && (is_server || running::restarts_on_failure(service))
+            && let Some(keys) = service.as_object_mut()
+        {
+            keys.insert("healthcheck".into(), check);
         }
         if publishes_exposed {
             service
@@ -105,13 +113,12 @@ fn version_secrets(service: &mut Translated, container: &mut Value) {
 }
 
 /// `present` is the published Service in the cluster. The pods of an import have no names for their ports.
-fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route], present: Option<&Value>) {
+fn name_ports(service: &mut Translated, container: &mut Value, backends: &Backends, present: Option<&Value>) {
     let (mut named, mut routed) = (Vec::new(), Vec::new());
-    let own = routes.iter().filter(|route| route.service == service.parts.service);
-    let backends = BTreeMap::from_iter(own.map(|route| (backend(routes, route), route.port)));
-    for (number, ((_, name), port)) in (80..).zip(&backends) {
+    for (port, index) in backends.of_service(&service.parts.service) {
+        let name = backends::port_name(index);
         named.push(json!({"name": name, "containerPort": port}));
-        routed.push(json!({"name": name, "port": number, "targetPort": name}));
+        routed.push(json!({"name": name, "port": 80 + index, "targetPort": name}));
     }
     let has_numbers = present
         .is_some_and(|old| Service::of(old).spec().ports().iter().any(|port| port.target_port().as_i64().is_some()));
@@ -126,7 +133,8 @@ fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route],
             ServicePort::edit(port).target_port().set(target_port);
         }
     }
-    if let Some((name, _)) = backends.keys().next() {
+    if !routed.is_empty() {
+        let name = &backends::service_name(&service.parts.name);
         service.parts.objects.push(object(
             "v1",
             "Service",
@@ -138,24 +146,50 @@ fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route],
 }
 
 /// The old Services and Ingresses stay until every workload is ready, and must reach the new pods meanwhile.
-fn keep_port_names(container: &mut Value, earlier: Deployment) {
+/// `moved` gives the new number of a port that the service no longer has.
+fn keep_port_names(container: &mut Value, earlier: Deployment, moved: impl Fn(i64) -> Option<u16>) {
     let mut ports = Container::of(container).ports().to_vec();
     let names = BTreeSet::from_iter(Container::of(container).ports().iter().map(|port| port.name()).chain([""]));
     let old = earlier.spec().template().spec().containers().iter().take(1).flat_map(|one| one.ports());
-    ports.extend(old.filter(|port| !names.contains(port.name())).map(|item| item.to_value()));
+    for port in old.filter(|port| !names.contains(port.name())) {
+        let mut kept = port.to_value();
+        if let Some(number) = port.container_port().filter(|_| port.protocol() != "UDP").and_then(&moved) {
+            ContainerPort::edit(&mut kept).container_port().set(number);
+        }
+        ports.push(kept);
+    }
     Container::edit(container).ports().set(ports);
 }
 
-fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u16>) {
-    let workload = &mut service.workload;
-    if !Container::of(container).readiness_probe().is_set() {
-        match port {
-            Some(port) => Container::edit(container)
-                .startup_probe()
-                .set(json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX})),
-            None => Deployment::edit(workload).spec().min_ready_seconds().set(UNPROBED_SECONDS),
-        }
+/// Runs a check every second until it first succeeds. A slow start is no failure.
+fn until_started(mut probe: Value) -> Value {
+    let mut probe_edit = Probe::edit(&mut probe);
+    probe_edit.by_ref().period_seconds().set(1);
+    probe_edit.failure_threshold().set(i32::MAX);
+    probe
+}
+
+/// A service is ready when its health check passes, or else when its port accepts connections.
+fn set_probes(container: &mut Value, port: Option<u16>, is_resolved: bool) {
+    let check = Container::of(container).readiness_probe().to_value();
+    if check.is_null() {
+        let probe = port.map(|port| until_started(json!({"tcpSocket": {"port": port}})));
+        Container::edit(container).startup_probe().set_or_remove(probe);
+    } else if is_resolved {
+        Container::edit(container).startup_probe().set(until_started(check));
     }
+}
+
+/// Frameworks such as Django reject a request for another host.
+fn path_probe(path: &str, port: u16, host: Option<&str>) -> Value {
+    let headers = Vec::from_iter(host.map(|host| json!({"name": "Host", "value": host})));
+    json!({"httpGet": {"path": path, "port": port, "httpHeaders": headers}, "periodSeconds": 5, "timeoutSeconds": 5})
+}
+
+fn set_strategy(service: &mut Translated, container: &mut Value) {
+    let workload = &mut service.workload;
+    // A pod's conditions have whole seconds, so the controller can count up to one too many.
+    Deployment::edit(workload).spec().min_ready_seconds().set(STEADY_SECONDS + 1);
     if !is_exclusive(Deployment::of(workload).spec().template().spec()) {
         let field = if service.kind == WorkloadKind::DaemonSet { "spec.updateStrategy" } else { "spec.strategy" };
         workload
@@ -169,6 +203,10 @@ fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u1
     }
 }
 
+fn is_awaited(model: &Model, name: &str) -> bool {
+    model.services().any(|(_, other)| running::awaited_by(other).get(name) == Some(&Condition::Complete))
+}
+
 /// An image can expose ports on which nothing listens, but a Compose file names its main port first.
 fn main_port(definition: &Value, model: &Model) -> Option<u16> {
     let ports = tcp_ports(definition);
@@ -176,19 +214,51 @@ fn main_port(definition: &Value, model: &Model) -> Option<u16> {
     only(ports.iter().map(|port| port.target)).or(first.map(|port| port.target))
 }
 
-fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &Inventory) {
-    let definition = model.document.at("services").get(&service.parts.service).unwrap_or(&Value::Null);
+/// What the flags and the cluster add to a model.
+struct Additions<'a> {
+    routes: &'a [Route],
+    backends: &'a Backends,
+    health_paths: &'a HealthPaths,
+    cluster: &'a Inventory,
+}
+
+/// A failed migration must not run again by itself, also after the command has exited.
+fn run_once(job: &mut Value) {
+    Job::edit(job).spec().backoff_limit().set(0);
+    Job::edit(job).spec().template().spec().restart_policy().set(RestartPolicy::Never);
+}
+
+fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
+    let Additions { routes, backends, health_paths, cluster } = *additions;
+    let definition = model.service(&service.parts.service);
+    let is_resolved = definition.get(RESOLVED).is_some();
     let mut container =
         Deployment::of(&service.workload).spec().template().spec().containers().first().unwrap_or_default().to_value();
     version_secrets(service, &mut container);
     let published = cluster.get("Service", &model.namespace, &format!("{}-published", service.parts.name));
-    name_ports(service, &mut container, routes, published);
-    if let Some(earlier) = earlier_workload(cluster, &model.namespace, &service.parts.name) {
-        keep_port_names(&mut container, Deployment::of(earlier));
+    name_ports(service, &mut container, backends, published);
+    // A Job that replaces a server must not receive its requests.
+    let is_alike = |earlier: &&Value| service.kind != WorkloadKind::Job || Object::of(earlier).kind() == "Job";
+    if let Some(earlier) = earlier_workload(cluster, &model.namespace, &service.parts.name).filter(is_alike) {
+        let declared =
+            Service::of(cluster.get("Service", &model.namespace, &service.parts.name).unwrap_or(&Value::Null));
+        keep_port_names(&mut container, Deployment::of(earlier), |number| {
+            let was_declared = declared.spec().ports().iter().any(|port| port.port() == Some(number));
+            let is_declared = tcp_ports(definition).iter().any(|port| i64::from(port.target) == number);
+            if was_declared && !is_declared { main_port(definition, model) } else { None }
+        });
     }
     if service.kind != WorkloadKind::Job {
-        let routed = routed_ports(routes, &service.parts.service).pop_first();
-        set_strategy(service, &mut container, routed.or(main_port(definition, model)));
+        let route = routes.iter().filter(|route| route.service == service.parts.service).min_by_key(|route| route.port);
+        let port = route.map(|route| route.port).or(main_port(definition, model));
+        if let (Some(path), Some(port)) = (health_paths.get(&service.parts.service), port) {
+            let probe = path_probe(path, port, route.map(|route| route.host.as_str()));
+            Container::edit(&mut container).readiness_probe().set(probe);
+        }
+        set_probes(&mut container, port, is_resolved);
+        set_strategy(service, &mut container);
+    } else if is_resolved && is_awaited(model, &service.parts.service) && !running::restarts_on_failure(definition) {
+        run_once(&mut service.workload);
     }
     let workload = &mut service.workload;
     Deployment::edit(workload).spec().template().spec().containers().set(vec![container]);
@@ -212,13 +282,20 @@ fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &I
     }
 }
 
-pub fn translate(model: &mut Model, routes: &[Route], cluster: &Inventory, options: &Options) -> Result<Release> {
+pub fn translate(
+    model: &mut Model,
+    routes: &[Route],
+    health_paths: &HealthPaths,
+    cluster: &Inventory,
+    options: &Options,
+) -> Result<Release> {
     mark_servers(model, routes, cluster);
-    let mut dependencies = BTreeMap::new();
-    let report = super::translate_with(model, cluster, options, |service| {
+    let (backends, mut dependencies) = (Backends::assign(routes, &model.namespace, cluster), BTreeMap::new());
+    let additions = Additions { routes, backends: &backends, health_paths, cluster };
+    let translation = super::translate_with(model, cluster, options, |service| {
         let awaited = service.workload.pointer_mut("/spec/template").map(take_dependencies).unwrap_or_default();
         dependencies.insert(service.parts.name.clone(), awaited);
-        adjust(service, model, routes, cluster);
+        adjust(service, model, &additions);
     })?;
-    Ok(Release { report, dependencies })
+    Ok(Release { translation, dependencies, backends })
 }

@@ -1,7 +1,7 @@
 //! Finds the service behind each `--host`, and clears the ports 80 and 443 for the ingress proxy. Pure.
 
-use super::builds::ARCHITECTURES;
 use super::fields::{is_true, scalar};
+use super::images::ARCHITECTURES;
 use super::ports::{self, Port};
 use super::{Model, Options, enabled_services};
 use anyhow::{Context, Result, bail, ensure};
@@ -20,6 +20,8 @@ pub struct Host {
     pub name: String,
     service: Option<String>,
     port: Option<u16>,
+    /// The workload that has served the host so far.
+    pub remembered: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +50,14 @@ impl FromStr for Host {
         let port =
             port.map(str::parse::<std::num::NonZeroU16>).transpose().context("the port must be from 1 to 65535")?;
         let service = if service.is_empty() { None } else { Some(service.into()) };
-        Ok(Host { written: text.into(), name, service, port: port.map(u16::from) })
+        Ok(Host { written: text.into(), name, service, port: port.map(u16::from), remembered: None })
+    }
+}
+
+impl Host {
+    /// Whether it was written with its service or its port.
+    pub fn is_explicit(&self) -> bool {
+        self.service.is_some() || self.port.is_some()
     }
 }
 
@@ -167,13 +176,24 @@ fn choose<'a>(host: &Host, services: &'a Services) -> Result<Vec<(&'a String, &'
     let having = |is_it: &dyn Fn(&Value) -> bool| {
         Vec::from_iter(services.iter().filter(|(_, one)| !is_traefik(one) && is_it(one)))
     };
+    let gone = |name: &str| {
+        format!(
+            "it leads to {name}, which is not an enabled service of this project; move it with --host {0}=SERVICE, or drop it \
+             with --remove-host {0}",
+            host.name
+        )
+    };
     if let Some(name) = &host.service {
         let named = services.get_key_value(name).filter(|(_, service)| !is_traefik(service));
-        return Ok(vec![named.with_context(|| format!("{name} is not an enabled service of this project"))?]);
+        return Ok(vec![named.with_context(|| gone(name))?]);
     }
     let named = having(&|service| rules(service).iter().any(|rule| names_host(rule, host)));
     if !named.is_empty() {
         return Ok(named);
+    }
+    if let Some(workload) = &host.remembered {
+        let same = services.iter().find(|(name, _)| super::label(name) == *workload);
+        return Ok(vec![same.with_context(|| gone(workload))?]);
     }
     let signs: [fn(&Value) -> bool; 4] = [
         |service| !rules(service).is_empty() || publishes(service, |port| port == 80),
@@ -252,8 +272,7 @@ fn unpublish(service: &mut Value) -> bool {
 impl Model {
     /// The names of the workloads that the ingress proxy replaces.
     pub fn proxies(&self) -> Vec<String> {
-        let services = self.document.at("services").as_object().into_iter().flatten();
-        services.filter(|(_, service)| is_traefik(service)).map(|(name, _)| super::label(name)).collect()
+        self.services().filter(|(_, service)| is_traefik(service)).map(|(name, _)| super::label(name)).collect()
     }
 
     /// Adds a note for each change to the project.
@@ -274,7 +293,7 @@ impl Model {
             routes.iter().map(|Route { host, path, service, port }| format!("{host}{path} leads to {service}:{port}")),
         );
         let (services, proxies) =
-            (self.document.object("services"), Vec::from_iter(enabled.iter().filter(|(_, one)| is_traefik(one))));
+            (self.services_mut(), Vec::from_iter(enabled.iter().filter(|(_, one)| is_traefik(one))));
         for (name, _) in &proxies {
             services.remove(*name);
             notes.push(format!(

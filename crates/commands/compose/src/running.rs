@@ -52,6 +52,18 @@ pub(crate) fn start_order(services: &BTreeMap<String, Value>) -> Result<Vec<&str
     Ok(order)
 }
 
+/// An invalid policy must reach `restart`, which rejects it.
+pub(crate) fn restart_always(service: &mut Value) {
+    let written = service.get("restart").and_then(Value::as_str).unwrap_or_default();
+    let name = written
+        .split_once(':')
+        .filter(|(_, attempts)| attempts.parse::<u32>().is_ok())
+        .map_or(written, |(name, _)| name);
+    if ["", "no", "none", "false", "on-failure", "unless-stopped"].contains(&name) {
+        service.set("restart", "always");
+    }
+}
+
 fn restart(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Result<Restart> {
     let mut policy = deploy.nested("restart_policy");
     let written = policy.text("condition").or(fields.text("restart")).unwrap_or_default();
@@ -74,6 +86,20 @@ fn restart(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Resul
 fn replicas(service: &Value) -> Result<u32> {
     let written = scalar(service.at("deploy.replicas")).or(scalar(service.at("scale")));
     written.map_or(Ok(1), |text| text.parse()).context("deploy.replicas")
+}
+
+fn is_global(service: &Value) -> bool {
+    service.pointer("/deploy/mode").is_some_and(|mode| mode == "global")
+}
+
+pub(crate) fn is_single(service: &Value) -> bool {
+    !is_global(service) && replicas(service).is_ok_and(|n| n <= 1)
+}
+
+/// Whether the file asks for another attempt after a failure.
+pub(crate) fn restarts_on_failure(service: &Value) -> bool {
+    let policies = ["/restart", "/deploy/restart_policy/condition"].map(|path| service.pointer(path).and_then(scalar));
+    policies.iter().flatten().any(|policy| !["", "no", "none", "false"].contains(&policy.as_str()))
 }
 
 fn dependencies(
@@ -102,7 +128,10 @@ fn dependencies(
             parts.unsupported.push(format!("depends_on: it starts without {name}, which is not imported"));
             continue;
         };
-        if condition == Condition::Ready && other.at("healthcheck.test").is_null() {
+        if condition == Condition::Ready
+            && other.at("healthcheck.test").is_null()
+            && other.get(super::images::RESOLVED).is_none()
+        {
             parts
                 .unsupported
                 .push(format!("depends_on: an image's HEALTHCHECK is not run; give {name} a healthcheck.test"));

@@ -6,7 +6,7 @@ use super::mounts::Mounts;
 use super::{Project, container, network, pod, running};
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use objects::compose::{DECLARED_VOLUMES, FILL_FROM_IMAGE, USER, WorkloadKind};
+use objects::compose::{DECLARED_VOLUMES, FILL_FROM, FILL_FROM_IMAGE, USER, WorkloadKind};
 use objects::views::{Container, PodSpec, PodTemplateSpec};
 use objects::{Map, Value, ValueExt, json};
 use sha2::{Digest, Sha256};
@@ -75,11 +75,14 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
         Container::edit(&mut container).env_from().set(json!([{"secretRef": {"name": name}}]));
     }
     parts.is_privileged = Container::of(&container).security_context().privileged() == Some(true);
-    let Mounts { mut volumes, mounts, filled, .. } = Mounts::of(project, fields, parts)?;
+    let Mounts { mut volumes, mounts, filled, images, .. } = Mounts::of(project, fields, parts)?;
     let mut annotations = annotations(project, fields, parts)?;
     if let Some(user) = fields.text("user").and_then(|user| set_user(&mut container, user)) {
         ensure!(project.has_current_workers, "user: {user:?} is a name; use the numeric ID, or upgrade the workers");
         annotations.insert(USER.into(), user.into());
+    }
+    if !images.is_empty() {
+        annotations.insert(FILL_FROM.into(), Value::from(images).to_string().into());
     }
     if project.has_current_workers {
         volumes.push(json!({"name": IMAGE_VOLUME, "emptyDir": {}}));

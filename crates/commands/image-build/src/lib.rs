@@ -4,14 +4,21 @@
 //! `package` turns its layers into blobs with a manifest, and `remote` sends those that the registry lacks.
 
 mod builder;
+mod cache_keys;
+mod dockerfile;
+mod files;
 mod package;
 mod remote;
 mod saved;
+mod settings;
+mod short_names;
 
 pub use builder::{Builder, Recipe};
+pub use files::image_of_directory;
 pub use package::{Package, Packer};
-pub use remote::Remote;
-pub use saved::{Saved, Settings};
+pub use remote::{Denied, NoRoom, Remote};
+pub use saved::Saved;
+pub use settings::Settings;
 
 /// Images can be large, and `/tmp` is often in memory.
 fn scratch_directory() -> std::path::PathBuf {

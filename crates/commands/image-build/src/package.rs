@@ -25,6 +25,10 @@ pub struct Package {
 }
 
 impl Package {
+    pub fn tag(&self) -> &Image {
+        &self.tag
+    }
+
     /// Its name by digest.
     pub fn image(&self) -> Image {
         self.tag.repository.image(Reference::Digest(Digest::of(self.index.as_bytes())))

@@ -1,13 +1,16 @@
 //! A client of the built-in registry. Each request is complete in itself, so it can be repeated on another master.
 
-use anyhow::{Result, anyhow, ensure};
+use crate::Settings;
+use crate::saved::Config;
+use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use cli_support::progress::{Progress, size};
 use cli_support::rest;
 use client::{Access, Login};
 use http::{Method, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
-use oci::{Descriptor, Digest, Image, Manifest, Repository};
+use oci::extension::{IMAGES_PATH, ListedImage, Listing, PRUNE_PATH, Pruned};
+use oci::{Descriptor, Digest, Image, Manifest, Reference, Repository};
 use outbound::streaming::{self, Body};
 use std::cell::Cell;
 use std::fs::File;
@@ -30,6 +33,15 @@ pub struct Remote {
     /// The server that responded last.
     preferred: Cell<usize>,
 }
+
+/// The registry, the namespace's share or a disk is full.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoRoom(String);
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Denied(String);
 
 #[derive(Clone, Copy)]
 enum Content<'a> {
@@ -61,8 +73,12 @@ async fn watch(sent: &AtomicU64, length: u64) {
 }
 
 fn succeeded(response: Response<Bytes>) -> Result<Response<Bytes>> {
-    ensure!(response.status().is_success(), "{}", rest::message(&response));
-    Ok(response)
+    match response.status() {
+        status if status.is_success() => Ok(response),
+        StatusCode::PAYLOAD_TOO_LARGE => Err(NoRoom(rest::message(&response)).into()),
+        StatusCode::FORBIDDEN => Err(Denied(rest::message(&response)).into()),
+        _ => Err(anyhow!(rest::message(&response))),
+    }
 }
 
 impl Remote {
@@ -136,9 +152,62 @@ impl Remote {
     }
 
     pub(crate) async fn manifest(&self, image: &Image) -> Result<Option<Manifest>> {
+        Ok(self.document(image).await?.map(|(manifest, _)| manifest))
+    }
+
+    /// A manifest, and its text.
+    async fn document(&self, image: &Image) -> Result<Option<(Manifest, Bytes)>> {
         let Some(response) = self.ask(Method::GET, &image.path()).await? else { return Ok(None) };
         let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        Ok(Some(Manifest::parse(response.body(), content_type.unwrap_or(""))?))
+        Ok(Some((Manifest::parse(response.body(), content_type.unwrap_or(""))?, response.into_body())))
+    }
+
+    /// The digest of an image, its architectures, and the settings of the first. `None` if it does not exist.
+    pub async fn inspect(&self, image: &Image) -> Result<Option<(Digest, Vec<String>, Settings)>> {
+        const PLATFORMS_MAX: usize = 32;
+        let Some((top, text)) = self.document(image).await? else { return Ok(None) };
+        let mut manifests = Vec::new();
+        for child in top.children.iter().take(PLATFORMS_MAX) {
+            manifests.extend(self.manifest(&image.repository.image(Reference::Digest(child.digest))).await?);
+        }
+        let (mut architectures, mut settings) = (Vec::new(), None);
+        for manifest in manifests.iter().chain([&top]).filter(|manifest| !manifest.is_index()) {
+            let Some(config) = manifest.blobs.first() else { continue };
+            let config = self.small_blob(&image.repository, config.digest).await?.context("its layers are missing")?;
+            // An index also lists attestations, which are no images.
+            let Ok(config) = serde_json::from_slice::<Config>(&config) else { continue };
+            if config.architecture != "unknown" {
+                architectures.push(config.architecture);
+                settings.get_or_insert(config.config.unwrap_or_default());
+            }
+        }
+        Ok(Some((Digest::of(&text), architectures, settings.unwrap_or_default())))
+    }
+
+    /// Moves `tag` to an image of its repository.
+    pub async fn retag(&self, image: &Image, tag: &Image) -> Result<()> {
+        let (_, text) = self.document(image).await?.with_context(|| format!("{image} does not exist"))?;
+        self.put_manifest(tag, str::from_utf8(&text)?).await
+    }
+
+    /// `namespace` must be a valid name.
+    pub async fn list(&self, namespace: &str) -> Result<Vec<ListedImage>> {
+        let mut images: Vec<ListedImage> = Vec::new();
+        loop {
+            let last = images.last().map_or("", |image| image.name.as_str());
+            let page = self.ask(Method::GET, &format!("{IMAGES_PATH}?namespace={namespace}&last={last}")).await?;
+            let page: Listing = serde_json::from_slice(page.context("the cluster has no image registry")?.body())?;
+            let is_last = !page.has_more || page.images.is_empty();
+            images.extend(page.images);
+            if is_last {
+                return Ok(images);
+            }
+        }
+    }
+
+    pub async fn prune(&self, namespace: &str) -> Result<Pruned> {
+        let response = self.ask(Method::POST, &format!("{PRUNE_PATH}?namespace={namespace}")).await?;
+        Ok(serde_json::from_slice(response.context("the cluster has no image registry")?.body())?)
     }
 
     pub(crate) async fn small_blob(&self, repository: &Repository, digest: Digest) -> Result<Option<Bytes>> {

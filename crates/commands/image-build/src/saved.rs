@@ -1,37 +1,19 @@
 //! One image in the archive format of `docker save`.
 
+use crate::Settings;
 use anyhow::{Context, Result, ensure};
 use oci::Digest;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
-/// What an image declares for its containers.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Settings {
-    exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
-    volumes: Option<BTreeMap<String, IgnoredAny>>,
-}
-
-impl Settings {
-    pub fn tcp_ports(&self) -> Vec<u16> {
-        self.exposed_ports.iter().flatten().filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect()
-    }
-
-    pub fn volumes(&self) -> impl Iterator<Item = &str> {
-        self.volumes.iter().flatten().map(|(path, _)| path.as_str())
-    }
-}
-
 #[derive(Deserialize)]
 pub(crate) struct Config {
     pub(crate) architecture: String,
     pub(crate) variant: Option<String>,
-    config: Option<Settings>,
+    pub(crate) config: Option<Settings>,
     rootfs: RootFs,
 }
 
@@ -92,6 +74,15 @@ impl Saved {
         let layers = listed.layers.iter().flatten().map(|name| place(name)).collect::<Result<Vec<_>>>()?;
         ensure!(layers.len() == config.diff_ids().len(), "its layers do not match its configuration");
         Ok(Saved { file, config, config_bytes, layers })
+    }
+
+    /// An image whose only layer is the tar file `layer`.
+    pub(crate) fn of_layer(layer: File, diff_id: Digest, platform: &str) -> Result<Saved> {
+        let rootfs = serde_json::json!({"type": "layers", "diff_ids": [diff_id]});
+        let config =
+            serde_json::json!({"architecture": crate::architecture(platform), "os": "linux", "rootfs": rootfs});
+        let (config_bytes, place) = (config.to_string().into_bytes(), 0..layer.metadata()?.len());
+        Ok(Saved { file: layer, config: serde_json::from_value(config)?, config_bytes, layers: vec![place] })
     }
 
     pub fn settings(&self) -> Settings {

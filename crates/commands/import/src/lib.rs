@@ -2,14 +2,13 @@
 //!
 //! A source yields objects, and `classify` or `compose` decides what happens to each. `target` checks them with dry runs,
 //! and `requirements` checks what they depend on. After `target` has written them, `readiness` checks the result.
-//! `start` is the command that follows an import. `deploy` builds a project, and uses the same translation.
+//! `start` is the command that follows an import.
 
 mod add_ons;
 mod classes;
 mod classify;
 mod clean;
 mod data;
-pub mod deploy;
 mod ingress;
 mod manifests;
 mod readiness;
@@ -29,6 +28,7 @@ use cli_support::{eprintln, println};
 use inventory::Inventory;
 use inventory::entry::{Category, Outcome};
 use inventory::target::REQUEST_MAX;
+use objects::ValueExt;
 use report::Report;
 use source::Source;
 use std::collections::BTreeSet;
@@ -162,6 +162,18 @@ async fn load_referents(rest: &Rest, report: &Report, cluster: &mut Inventory) {
     }
 }
 
+/// Keeps an import from rewriting a deployed project, whose Services and Ingresses need the names of its ports.
+fn protect_deployed(report: &mut Report, cluster: &Inventory) {
+    const KINDS: [&str; 6] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "NetworkPolicy"];
+    let Some(namespace) = &report.project_namespace else { return };
+    for entry in &mut report.entries {
+        let mut present = KINDS.iter().filter_map(|kind| cluster.get(kind, namespace, &entry.name));
+        if entry.kind != "Namespace" && present.any(|object| object.annotation(inventory::target::PROJECT).is_some()) {
+            entry.note(Category::Unsupported, "`balsa deploy` manages it; use that command");
+        }
+    }
+}
+
 async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
     let (source, mut cluster, path) = (Source::detect(&args.source)?, Inventory::default(), args.source.display());
     ensure!(args.context.is_none() || matches!(source, Source::Cluster), "--context: {path} is not a kubeconfig");
@@ -175,7 +187,7 @@ async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
     if let Some(target) = target {
         report.target = Some(target.address.clone());
         load_referents(&target.rest, &report, &mut cluster).await;
-        deploy::protect(&mut report, &cluster);
+        protect_deployed(&mut report, &cluster);
         target::check(&target.rest, &cluster, &mut report).await?;
     }
     requirements::check(&mut report, &cluster);

@@ -8,13 +8,13 @@ mod long_syntax;
 mod merge;
 pub(super) mod variables;
 
-use super::fields::Fields;
+use super::fields::{Fields, label};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::manifests::decode;
 use document::Document;
 pub(super) use long_syntax::{Base, DEFAULT_CONTEXT, is_remote};
 use objects::{Value, ValueExt, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use variables::Variables;
 
@@ -26,15 +26,45 @@ const NESTING_MAX: usize = 32;
 /// Files that include each other twice double the work at each level.
 const READS_MAX: usize = 2_000;
 
+/// Where a project is, and what the flags add to it.
+#[derive(Clone, Default)]
+pub struct Source {
+    /// A directory, or a file. The first file of its directory's project stands for that project.
+    pub path: PathBuf,
+    /// In place of those that `path` implies.
+    pub files: Vec<PathBuf>,
+    /// In place of `.env`.
+    pub env_files: Vec<PathBuf>,
+    pub environment: Variables,
+    /// These variables take precedence over all others.
+    pub overrides: BTreeMap<String, String>,
+    /// These take precedence only over `.env`.
+    pub defaults: BTreeMap<String, String>,
+}
+
+/// A project whose files are found, and not yet read.
+pub struct Located {
+    pub name: String,
+    pub namespace: String,
+    pub directory: PathBuf,
+    /// Empty for a lone Dockerfile.
+    files: Vec<PathBuf>,
+    dockerfile: PathBuf,
+    variables: Variables,
+}
+
+#[derive(Clone)]
 pub struct Model {
     /// As Docker writes it.
     pub name: String,
     pub namespace: String,
-    pub(super) directory: PathBuf,
-    pub(super) files: Vec<PathBuf>,
-    pub(super) variables: Variables,
+    pub(crate) directory: PathBuf,
+    pub(crate) files: Vec<PathBuf>,
+    pub(crate) variables: Variables,
     /// Relative paths start at `directory`.
-    pub(super) document: Value,
+    pub(crate) document: Value,
+    /// The image that has the files of each of these directories.
+    pub(crate) directory_images: BTreeMap<String, String>,
 }
 
 struct Loader {
@@ -93,20 +123,111 @@ fn project_name(files: &[PathBuf], directory: &Path, variables: &Variables) -> R
     Ok(directory.file_name().unwrap_or_default().to_string_lossy().into())
 }
 
-impl Model {
-    /// `source` is a directory, or a file. The first file of its directory's project stands for that project.
-    pub fn read(source: &Path) -> Result<Model> {
-        Model::read_with(source, Variables::of_process())
+/// The variables that a file sets.
+pub fn read_env_file(file: &Path) -> Result<BTreeMap<String, String>> {
+    let (text, mut found) = (std::fs::read(file).map_err(Into::into).and_then(|bytes| decode(&bytes)), BTreeMap::new());
+    text.and_then(|text| Variables::of_process().read_file(&text, &mut found))
+        .with_context(|| file.display().to_string())?;
+    Ok(found)
+}
+
+/// A name without a Latin letter would lose all that distinguishes it.
+fn namespace_of(name: &str) -> String {
+    if name.is_ascii() || name.contains(|letter: char| letter.is_ascii_alphabetic()) {
+        return label(name);
+    }
+    format!("{}-{:.8}", label(name), oci::Digest::of(name.as_bytes()).hex())
+}
+
+impl Located {
+    pub fn of(source: &Source) -> Result<Located> {
+        let absolute = |path: &PathBuf| anyhow::Ok(long_syntax::cleaned(&std::path::absolute(path)?));
+        let mut files = source.files.iter().map(absolute).collect::<Result<Vec<_>>>()?;
+        let path = files.first().cloned().map_or_else(|| absolute(&source.path), Ok)?;
+        let start = if path.is_dir() { &path } else { path.parent().unwrap_or(&path) };
+        let default_file =
+            |directory: &Path| if source.env_files.is_empty() { first_of(directory, &[".env"]) } else { Vec::new() };
+        let mut variables = source.environment.clone();
+        variables.values.extend(source.overrides.clone());
+        add_env_files(&mut variables, &source.env_files)?;
+        for (name, value) in &source.defaults {
+            variables.values.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        add_env_files(&mut variables, &default_file(start))?;
+        if files.is_empty() {
+            files = discover(start, &variables);
+            if !path.is_dir() && files.first() != Some(&path) {
+                files = vec![path.clone()];
+            }
+        }
+        let directory = long_syntax::cleaned(files.first().and_then(|file| file.parent()).unwrap_or(start));
+        add_env_files(&mut variables, &default_file(&directory))?;
+        let written = project_name(&files, &directory, &variables)?;
+        let name = written
+            .to_lowercase()
+            .replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter), "");
+        let name = name.trim_start_matches(['-', '_']).to_string();
+        variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
+        Ok(Located { name, namespace: namespace_of(&written), directory, files, dockerfile: PathBuf::new(), variables })
     }
 
     /// A project of one service, which is named after the directory of its Dockerfile.
-    pub fn of_dockerfile(file: &Path) -> Result<Model> {
-        let file = long_syntax::cleaned(&std::path::absolute(file)?);
-        let directory = file.parent().unwrap_or(&file).to_path_buf();
-        let name = super::fields::label(&directory.file_name().unwrap_or_default().to_string_lossy());
-        let service = json!({"build": {"context": ".", "dockerfile": file.to_string_lossy()}, "restart": "always"});
-        let (document, variables) = (json!({"services": {&name: service}}), Variables::of_process());
-        Ok(Model { namespace: name.clone(), name, directory, files: Vec::new(), variables, document })
+    pub fn of_dockerfile(file: &Path) -> Result<Located> {
+        let dockerfile = long_syntax::cleaned(&std::path::absolute(file)?);
+        let directory = dockerfile.parent().unwrap_or(&dockerfile).to_path_buf();
+        let written = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let (name, namespace, variables) = (label(&written), namespace_of(&written), Variables::of_process());
+        Ok(Located { name, namespace, directory, files: Vec::new(), dockerfile, variables })
+    }
+
+    pub fn is_dockerfile(&self) -> bool {
+        !self.dockerfile.as_os_str().is_empty()
+    }
+
+    /// The namespace that Balsa 0.5 gave to the project, if that was another.
+    pub fn earlier_namespace(&self) -> Option<String> {
+        let directory = self.directory.file_name()?.to_string_lossy();
+        Some(label(&directory))
+            .filter(|earlier| *earlier != self.namespace && namespace_of(&directory) == self.namespace)
+    }
+
+    pub fn load(self) -> Result<Model> {
+        let is_dockerfile = self.is_dockerfile();
+        let Located { name, namespace, directory, files, dockerfile, mut variables } = self;
+        let mut loader = Loader { project: directory.clone(), read: Vec::new() };
+        let document = if is_dockerfile {
+            let build = json!({"context": ".", "dockerfile": dockerfile.to_string_lossy()});
+            json!({"services": {&name: {"build": build, "restart": "always"}}})
+        } else {
+            loader.merged(&files, &directory, &mut variables, 0)?
+        };
+        let mut seen = BTreeSet::new();
+        loader.read.retain(|file| seen.insert(file.clone()));
+        let model = Model {
+            name,
+            namespace,
+            directory,
+            files: loader.read,
+            variables,
+            document,
+            directory_images: BTreeMap::new(),
+        };
+        ensure!(
+            model.services().next().is_some(),
+            "it has neither a `kind` nor `services`, so it is not a manifest or a Compose file"
+        );
+        Ok(model)
+    }
+}
+
+impl Model {
+    /// `path` is that of a `Source`.
+    pub fn read(path: &Path) -> Result<Model> {
+        Model::read_with(path, Variables::of_process())
+    }
+
+    pub fn read_with(path: &Path, environment: Variables) -> Result<Model> {
+        Located::of(&Source { path: path.into(), environment, ..Source::default() })?.load()
     }
 
     pub fn file_name(&self) -> String {
@@ -114,38 +235,27 @@ impl Model {
         name.map_or("Dockerfile".into(), |name| name.to_string_lossy().into())
     }
 
-    pub fn read_with(source: &Path, mut variables: Variables) -> Result<Model> {
-        let source = long_syntax::cleaned(&std::path::absolute(source)?);
-        let start = if source.is_dir() { &source } else { source.parent().unwrap_or(&source) };
-        add_env_files(&mut variables, &first_of(start, &[".env"]))?;
-        let mut files = discover(start, &variables);
-        if !source.is_dir() && files.first() != Some(&source) {
-            files = vec![source.clone()];
-        }
-        let directory = long_syntax::cleaned(files.first().and_then(|file| file.parent()).unwrap_or(start));
-        add_env_files(&mut variables, &first_of(&directory, &[".env"]))?;
-        let written = project_name(&files, &directory, &variables)?;
-        let name = written
-            .to_lowercase()
-            .replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter), "");
-        let name = name.trim_start_matches(['-', '_']).to_string();
-        variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
-        let mut loader = Loader { project: directory.clone(), read: Vec::new() };
-        let document = loader.merged(&files, &directory, &mut variables, 0)?;
-        ensure!(
-            document.at("services").as_object().is_some_and(|services| !services.is_empty()),
-            "it has neither a `kind` nor `services`, so it is not a manifest or a Compose file"
-        );
-        let mut seen = std::collections::BTreeSet::new();
-        loader.read.retain(|file| seen.insert(file.clone()));
-        Ok(Model {
-            name,
-            namespace: super::fields::label(&written),
-            directory,
-            files: loader.read,
-            variables,
-            document,
-        })
+    /// Also those whose profiles are not enabled.
+    pub fn services(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.document.at("services").as_object().into_iter().flatten()
+    }
+
+    pub(crate) fn service(&self, name: &str) -> &Value {
+        self.document.get("services").and_then(|all| all.get(name)).unwrap_or(&Value::Null)
+    }
+
+    pub(crate) fn services_mut(&mut self) -> &mut objects::Map<String, Value> {
+        self.document.object("services")
+    }
+
+    /// The variables that the files use and that have a value.
+    pub fn used_variables(&self) -> &BTreeSet<String> {
+        &self.variables.used
+    }
+
+    /// The variables that the files use without a value or a default.
+    pub fn unset_variables(&self) -> &BTreeSet<String> {
+        &self.variables.unset
     }
 }
 
@@ -198,6 +308,7 @@ impl Loader {
             }
             for (name, value) in environment.iter_mut().filter(|(_, value)| value.is_null()) {
                 *value = json!(variables.values.get(name));
+                variables.used.extend(value.is_string().then(|| name.clone()));
             }
         }
         Ok(all)
@@ -217,6 +328,7 @@ impl Loader {
         add_env_files(&mut scope, &env_files)?;
         let model = self.merged(&files, own, &mut scope, depth + 1)?;
         variables.unset.append(&mut scope.unset);
+        variables.used.append(&mut scope.used);
         Ok(model)
     }
 

@@ -10,9 +10,11 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Default)]
 pub struct Variables {
-    pub values: BTreeMap<String, String>,
+    pub(crate) values: BTreeMap<String, String>,
     /// Names that were used without a value or a default.
-    pub unset: BTreeSet<String>,
+    pub(crate) unset: BTreeSet<String>,
+    /// Names that were used with a value.
+    pub(crate) used: BTreeSet<String>,
 }
 
 fn name_length(text: &str) -> usize {
@@ -75,7 +77,7 @@ fn rest_of_line(text: &str) -> (&str, &str) {
 }
 
 impl Variables {
-    pub(super) fn of_process() -> Variables {
+    pub fn of_process() -> Variables {
         let values =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         Variables { values: values.collect(), ..Variables::default() }
@@ -85,6 +87,7 @@ impl Variables {
         let (name, rest) = expression.split_at(name_length(expression));
         let (operation, rejects_empty) = rest.strip_prefix(':').map_or((rest, false), |rest| (rest, true));
         let value = self.values.get(name).filter(|value| !(rejects_empty && value.is_empty())).cloned();
+        self.used.extend(value.is_some().then(|| name.to_string()));
         match (operation.split_at_checked(1), value) {
             _ if name.is_empty() => bail!("${{{expression}}} has no variable name; write $$ for a dollar sign"),
             (None | Some(("-" | "?", _)), Some(value)) => Ok(value),
@@ -124,7 +127,7 @@ impl Variables {
     }
 
     /// Interpolates every string, but no key.
-    pub fn expand_all(&mut self, value: &mut Value, path: &str) -> Result<()> {
+    pub(crate) fn expand_all(&mut self, value: &mut Value, path: &str) -> Result<()> {
         match value {
             Value::String(text) => *text = self.expand_nested(text, 0).with_context(|| path.to_string())?,
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.expand_all(item, path))?,
@@ -139,7 +142,7 @@ impl Variables {
     }
 
     /// Adds the assignments of an env file to `found`. A value can use the project's variables and earlier assignments.
-    pub fn read_file(&self, text: &str, found: &mut BTreeMap<String, String>) -> Result<()> {
+    pub(crate) fn read_file(&self, text: &str, found: &mut BTreeMap<String, String>) -> Result<()> {
         let values = found.clone().into_iter().chain(self.values.clone()).collect();
         let (text, mut scope) = (text.replace("\r\n", "\n"), Variables { values, ..Variables::default() });
         let mut rest = text.trim_start();

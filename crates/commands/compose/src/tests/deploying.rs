@@ -19,7 +19,7 @@ fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, Relea
 
 /// Deploys over an earlier release, whose claims are bound by then.
 fn after(earlier: &Release, model: Model) -> Release {
-    let mut objects = Vec::from_iter(earlier.report.entries.iter().filter_map(|entry| entry.object.clone()));
+    let mut objects = Vec::from_iter(earlier.translation.entries.iter().filter_map(|entry| entry.object.clone()));
     for claim in objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
         claim.object("metadata.annotations").insert(objects::storage::SELECTED_NODE.into(), "n".into());
     }
@@ -31,16 +31,18 @@ fn deployed_to(cluster: &Inventory, mut model: Model, host: &str, volumes: Value
     let options = Options::default();
     let settings = serde_json::from_value(json!({"ExposedPorts": {"8080/tcp": {}}, "Volumes": volumes}))?;
     for build in model.builds(&options)? {
-        model.use_image(&build.service, "built", &settings, &["linux/aarch64".into()]);
+        let (name, platforms) = ("built".into(), vec!["linux/aarch64".into()]);
+        let image = images::Resolved { name, settings: Clone::clone(&settings), platforms, ..Default::default() };
+        build.users.iter().for_each(|user| model.use_image(user, &image));
     }
     let hosts = host.split_whitespace().map(str::parse).collect::<Result<Vec<_>>>()?;
     let routes = model.route(&hosts, &options, &mut Vec::new())?;
     let shown = Vec::from_iter(routes.iter().map(|route| format!("{} {}:{}", route.path, route.service, route.port)));
-    Ok((shown.join(", "), release::translate(&mut model, &routes, cluster, &options)?))
+    Ok((shown.join(", "), release::translate(&mut model, &routes, &Default::default(), cluster, &options)?))
 }
 
 fn find(release: &Release, kind: &str, name: &str) -> Value {
-    let entry = release.report.entries.iter().find(|entry| entry.kind == kind && entry.name.starts_with(name));
+    let entry = release.translation.entries.iter().find(|entry| entry.kind == kind && entry.name.starts_with(name));
     entry.and_then(|entry| entry.object.clone()).unwrap_or_default()
 }
 
@@ -123,7 +125,7 @@ fn nothing_else_takes_the_ports_of_the_proxy() {
     );
     assert!(
         release
-            .report
+            .translation
             .entries
             .iter()
             .all(|entry| entry.category == Category::Translated && !entry.name.contains("proxy"))
@@ -167,7 +169,7 @@ fn each_version_has_its_own_secret_and_no_pod_waits_for_another() {
 
 #[test]
 fn removing_the_host_of_a_dockerfile_publishes_no_port() {
-    let model = || Model::of_dockerfile("/shop/Dockerfile".as_ref()).unwrap();
+    let model = || Located::of_dockerfile("/shop/Dockerfile".as_ref()).unwrap().load().unwrap();
     for (host, is_published) in [("", true), ("a.test", false)] {
         let (_, first) = deployed_to(&Inventory::default(), model(), host, Value::Null).unwrap();
         let third = after(&after(&first, model()), model());
@@ -196,4 +198,42 @@ fn a_tenants_second_run_does_not_restart_services_that_share_a_volume() {
     let services = "a: {build: ., volumes: ['v:/v']}, b: {build: ., volumes: ['v:/v']}";
     let (_, first) = deployed(services, "", Value::Null).unwrap();
     assert_eq!(find(&after(&first, project(services)), "Deployment", "a"), find(&first, "Deployment", "a"));
+}
+
+#[test]
+fn names_without_latin_letters_get_different_namespaces() {
+    let located = |name: &str| Located::of_dockerfile(&Path::new("/").join(name).join("Dockerfile")).unwrap();
+    let [shop, blog, latin] = ["магазин", "блог", "café"].map(located);
+    assert_ne!(shop.namespace, blog.namespace);
+    assert_eq!(shop.earlier_namespace().as_deref(), Some("x"));
+    assert_eq!((latin.namespace.as_str(), latin.earlier_namespace()), ("caf", None));
+}
+
+#[test]
+fn a_variable_of_the_cluster_takes_precedence_only_over_the_default_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = "services: {a: {image: '$A $B $C $D'}}";
+    write(
+        dir.path(),
+        &[
+            ("compose.yaml", file),
+            ("more.yaml", "services: {b: {image: b}}"),
+            (".env", "A=e\nB=e\nC=e\nD=e"),
+            ("own", "A=f\nB=f"),
+        ],
+    );
+    let pairs = |names: &str, value: &str| names.chars().map(|name| (name.to_string(), value.to_string())).collect();
+    let mut source = Source {
+        path: dir.path().into(),
+        overrides: pairs("A", "o"),
+        defaults: pairs("ABC", "d"),
+        ..Source::default()
+    };
+    let load = |source: &Source| Located::of(source).unwrap().load().unwrap();
+    assert_eq!(load(&source).service("a")["image"], "o d d e");
+    source.env_files.push(dir.path().join("own"));
+    source.files = vec![dir.path().join("compose.yaml"), dir.path().join("more.yaml")];
+    let model = load(&source);
+    assert_eq!([&model.service("a")["image"], &model.service("b")["image"]], ["o f d ", "b"]);
+    assert_eq!((model.used_variables().len(), model.unset_variables().len()), (3, 1));
 }

@@ -91,18 +91,6 @@ impl Applier<'_> {
     }
 }
 
-/// Writes one object of a Compose project, which has no owners and no webhooks.
-pub(crate) async fn apply_one(
-    rest: &Rest,
-    entry: &Entry,
-    volumes: &[Volume],
-    settings: &Settings<'_>,
-) -> Result<Outcome> {
-    let writer = Writer::new(rest, &[]);
-    let mut applier = Applier { rest, settings, writer, volumes, copied: BTreeSet::new(), is_unguarded: false };
-    Ok(applier.write(entry, entry.object.as_ref().context("there is nothing to write")?).await?.0)
-}
-
 pub(crate) async fn apply(rest: &Rest, report: &mut Report, settings: &Settings<'_>) {
     let (writer, volumes) = (Writer::new(rest, &report.entries), report.volumes.as_slice());
     let mut applier = Applier { rest, settings, writer, volumes, copied: BTreeSet::new(), is_unguarded: false };

@@ -6,7 +6,7 @@ mod update;
 pub(crate) mod webhooks;
 mod writer;
 
-pub(crate) use apply::{Settings, apply, apply_one};
+pub(crate) use apply::{Settings, apply};
 pub(crate) use check::check;
 
 pub(crate) use inventory::target::{DIGEST, connect, remove};

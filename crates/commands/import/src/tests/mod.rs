@@ -135,3 +135,15 @@ fn the_report_names_what_is_not_imported() {
         assert!(text.contains(expected), "{expected}\n{text}");
     }
 }
+
+#[test]
+fn an_import_does_not_rewrite_a_deployed_service() {
+    let objects = [("web", Some("p")), ("db", None)].map(|(name, project)| {
+        let annotations = json!({inventory::target::PROJECT: project});
+        json!({"kind": "Deployment", "metadata": {"namespace": "n", "name": name, "annotations": annotations}})
+    });
+    let entries = objects.clone().map(inventory::entry::Entry::of).into();
+    let mut report = Report { entries, project_namespace: Some("n".into()), ..Report::default() };
+    protect_deployed(&mut report, &objects.into_iter().collect());
+    assert_eq!(Vec::from_iter(report.entries.iter().map(|entry| entry.object.is_some())), [false, true]);
+}

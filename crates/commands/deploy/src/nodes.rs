@@ -12,7 +12,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Waits briefly for the first ready node, which determines the image's platform and the place of shared data.
-pub(super) async fn wait_for_one(rest: &Rest) {
+pub(crate) async fn wait_for_one(rest: &Rest) {
     let started = Instant::now();
     if !lacks_ready_node(rest).await {
         return;
@@ -31,7 +31,7 @@ async fn lacks_ready_node(rest: &Rest) -> bool {
 }
 
 /// The faults that workers report about their hosts.
-pub(super) fn warnings(cluster: &Inventory) -> Vec<String> {
+pub(crate) fn warnings(cluster: &Inventory) -> Vec<String> {
     let mut warnings = Vec::new();
     for node in cluster.all("Node", "").map(Node::of) {
         let conditions = node.status().conditions();

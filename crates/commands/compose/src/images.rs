@@ -1,0 +1,136 @@
+//! What a service gets from its image, once `balsa deploy` has built or inspected that. Pure.
+
+use super::fields::{is_true, scalar};
+use super::{Model, running};
+use image_build::Settings;
+use objects::{Value, ValueExt, json};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// On a service with a built image: the architectures that it has.
+pub(crate) const ARCHITECTURES: &str = "x-balsa-architectures";
+/// On a service whose image is known. Without it, the service is translated as Balsa 0.5 did.
+pub(crate) const RESOLVED: &str = "x-balsa-resolved";
+/// On a service: the `HEALTHCHECK` of its image, unless the file has its own.
+pub(crate) const HEALTHCHECK: &str = "x-balsa-healthcheck";
+/// On a pod whose image has no digest: the image's ID, so that a new archive replaces the pod.
+pub const IMAGE_ID: &str = "deploy.balsa.dev/image-id";
+/// A `VOLUME` here holds nothing that must outlast its pod.
+const SCRATCH_PATHS: [&str; 6] = ["/tmp", "/run", "/var/tmp", "/var/run", "/var/cache", "/var/log"];
+
+/// The image that a service runs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Resolved {
+    /// As the file names it. Empty for a built image.
+    pub written: String,
+    /// With its digest, unless it came from an archive.
+    pub name: String,
+    /// The digest of its configuration, if a node has reported it.
+    pub id: String,
+    pub settings: Settings,
+    /// Of a built image.
+    pub platforms: Vec<String>,
+}
+
+/// An image that a service names.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Stock {
+    pub name: String,
+    /// The tag is looked up again at each deploy.
+    pub is_pulled_again: bool,
+}
+
+pub fn is_scratch(path: &Path) -> bool {
+    SCRATCH_PATHS.iter().any(|scratch| path.starts_with(scratch))
+}
+
+pub(crate) fn has_own_command(service: &Value) -> bool {
+    ["command", "entrypoint"].iter().any(|key| !service.at(key).is_null())
+}
+
+/// Each declared path becomes an anonymous volume, as in Docker.
+fn add_volumes(service: &mut Value, settings: &Settings) {
+    let mut volumes = service.items("volumes").to_vec();
+    let in_memory = Vec::from_iter(service.items("tmpfs").iter().filter_map(|entry| entry.as_str()?.split(':').next()));
+    for path in settings.volumes().map(|path| Path::new("/").join(path)) {
+        let is_mounted = volumes.iter().any(|mount| path == Path::new(mount.text("target")));
+        let is_temporary = is_scratch(&path) || in_memory.iter().any(|mounted| path.starts_with(mounted));
+        if !is_mounted && !is_temporary && service.at("volumes_from").is_null() {
+            volumes.push(json!({"type": "volume", "target": path.components().as_path()}));
+        }
+    }
+    service.set("volumes", volumes);
+}
+
+/// The file's intervals apply to the image's test.
+fn image_check(service: &Value, settings: &Settings) -> Option<Value> {
+    let own = service.get("healthcheck").and_then(Value::as_object).cloned().unwrap_or_default();
+    if own.get("test").is_some_and(|test| !test.is_null()) || own.get("disable").is_some_and(is_true) {
+        return None;
+    }
+    let mut check = settings.healthcheck()?;
+    check.as_object_mut()?.extend(own.into_iter().filter(|(_, value)| !value.is_null()));
+    Some(check)
+}
+
+/// A mounted file can make a stock image's server listen on another port than it declares.
+fn has_own_configuration(service: &Value) -> bool {
+    let list = |key: &str| service.get(key).and_then(Value::as_array).into_iter().flatten();
+    let mut targets = list("volumes").filter_map(|mount| mount.get("target")?.as_str());
+    list("configs").next().is_some() || targets.any(|target| target.contains("/etc/") || target.contains("conf"))
+}
+
+impl Model {
+    /// `None` for a service that builds its image, or has none.
+    pub fn stock_image(&self, service: &str) -> Option<Stock> {
+        let definition = self.service(service);
+        if definition.get("build").is_some_and(|build| !build.is_null()) || definition.get(RESOLVED).is_some() {
+            return None;
+        }
+        let name = scalar(definition.get("image")?)?;
+        let last = name.rsplit('/').next().unwrap_or_default();
+        let is_latest = !last.contains([':', '@']) || last.ends_with(":latest");
+        let is_pulled_again = match definition.get("pull_policy").and_then(Value::as_str) {
+            Some("always") => true,
+            Some("never") => false,
+            _ => is_latest,
+        };
+        Some(Stock { name, is_pulled_again })
+    }
+
+    pub fn use_image(&mut self, service: &str, image: &Resolved) {
+        let Some(service) = self.services_mut().get_mut(service) else { return };
+        let is_built = image.written.is_empty();
+        // The replicas of a stock image, such as a cache, must not share one claim.
+        if is_built || running::is_single(service) {
+            add_volumes(service, &image.settings);
+        }
+        let check = image_check(service, &image.settings);
+        let states_ports = ["ports", "expose"].iter().any(|key| !service.at(key).is_null());
+        // With another command, the image's server may not run.
+        let runs_its_server = !has_own_command(service) && (is_built || !has_own_configuration(service));
+        let Some(keys) = service.as_object_mut() else { return };
+        keys.extend(check.map(|check| (HEALTHCHECK.into(), check)));
+        keys.extend([("image".into(), image.name.as_str().into()), (RESOLVED.into(), true.into())]);
+        if runs_its_server && !states_ports {
+            keys.insert("expose".into(), image.settings.tcp_ports().into());
+        }
+        if is_built {
+            keys.retain(|key, _| !["build", "pull_policy", "platform"].contains(&key.as_str()));
+            keys.insert(
+                ARCHITECTURES.into(),
+                image.platforms.iter().map(|one| image_build::architecture(one)).collect(),
+            );
+        } else if !image.name.contains('@') {
+            let mut annotations = super::Fields::of("", json!({"all": keys.remove("annotations")})).pairs("all");
+            annotations.insert(IMAGE_ID.into(), image.id.as_str().into());
+            keys.insert("annotations".into(), Value::from_iter(annotations));
+        }
+    }
+
+    /// Mounts the files of `image` in place of a directory, as the file writes it.
+    pub fn use_directory_image(&mut self, directory: &str, image: &str) {
+        self.directory_images.insert(directory.into(), image.into());
+    }
+}

@@ -1,0 +1,167 @@
+//! `balsa app`: the commands for a project that runs.
+
+mod containers;
+mod env;
+mod logs;
+mod ps;
+pub(crate) mod releases;
+mod run;
+
+use crate::object::{self, Live};
+use crate::origin::Origin;
+use crate::project::{self, Cluster, Project};
+use anyhow::{Context, Result, bail, ensure};
+use cli_support::connection::Where;
+use objects::Value;
+use std::path::PathBuf;
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// List the services, their state and their URLs.
+    #[command(after_help = "Examples:\n  balsa app ps\n  balsa app ps -n shop -o json")]
+    Ps(ps::Args),
+    /// Print the logs of the services, merged in time order.
+    #[command(after_help = "Examples:\n  balsa app logs\n  balsa app logs web worker --tail 50 --follow")]
+    Logs(logs::Args),
+    /// Run a command in a service's container, with a terminal if you have one.
+    #[command(after_help = "Examples:\n  balsa app exec web -- sh\n  balsa app exec db -- pg_dump -U shop > shop.sql")]
+    Exec(containers::Exec),
+    /// Run a one-off command in a new container, with a service's image, variables and volumes.
+    #[command(
+        after_help = "Examples:\n  balsa app run web -- python manage.py createsuperuser\n  balsa app run migrate"
+    )]
+    Run(run::Args),
+    /// Replace the pods of services, without changing the release.
+    #[command(after_help = "Examples:\n  balsa app restart\n  balsa app restart web")]
+    Restart(containers::Restart),
+    /// List the releases.
+    #[command(after_help = "Examples:\n  balsa app history")]
+    History(releases::HistoryArgs),
+    /// Return to an earlier release, with its images and variables. The hosts and the data stay, and no migration runs.
+    #[command(after_help = "Examples:\n  balsa app rollback\n  balsa app rollback 7")]
+    Rollback(releases::Rollback),
+    /// List, set or remove the variables that are stored in the cluster. Their values are never printed.
+    #[command(
+        after_help = "Examples:\n  balsa app env\n  balsa app env set SECRET_KEY db:POSTGRES_LOG=all\n  balsa app env unset DEBUG"
+    )]
+    #[command(mut_arg("kubeconfig", |flag| flag.global(true)), mut_arg("dir", |flag| flag.global(true)))]
+    Env(env::Args),
+    /// Stop and delete the services. The volumes, variables and hosts are kept for the next deploy.
+    #[command(after_help = "Examples:\n  balsa app down\n  balsa app down --volumes")]
+    Down(releases::Down),
+    /// Drop old releases and revisions, and free the space of their images.
+    #[command(after_help = "Examples:\n  balsa app prune\n  balsa app prune --keep 1")]
+    Prune(releases::Prune),
+}
+
+/// Selects a project.
+#[derive(clap::Args)]
+struct Scope {
+    /// Namespace of the project. Defaults to that of the project in the current directory.
+    #[arg(short, long, global = true)]
+    namespace: Option<String>,
+    /// Name of the project, if its namespace has several.
+    #[arg(short, long, global = true)]
+    project: Option<String>,
+    /// The project's Compose file, Dockerfile or directory. Defaults to the current directory.
+    #[arg(long, value_name = "PATH", global = true)]
+    source: Option<PathBuf>,
+    #[command(flatten)]
+    at: Where,
+}
+
+impl Scope {
+    /// Also returns the origin of the files, if only their directory has selected the project.
+    async fn find(&self) -> Result<(Project, Option<Origin>)> {
+        let path = self.source.clone().unwrap_or(".".into());
+        let located = project::locate(&compose::Source {
+            path,
+            environment: compose::Variables::of_process(),
+            ..Default::default()
+        });
+        // With a namespace, the current directory can be anything.
+        let located =
+            if self.namespace.is_some() && self.source.is_none() { located.unwrap_or(None) } else { located? };
+        let cluster = Cluster::connect(&self.at).await?;
+        let namespace = match (&self.namespace, &located) {
+            (Some(namespace), _) => namespace.clone(),
+            (None, Some(located)) => cluster.namespace_of(located, None).await?,
+            (None, None) => cluster
+                .access
+                .namespace
+                .clone()
+                .context("this directory has no Compose file and no Dockerfile; pass --namespace")?,
+        };
+        let names = cluster.projects(&namespace).await?.with_context(|| {
+            format!("you may not read the Secrets of the namespace {namespace}; ask for the role `edit` there")
+        })?;
+        let local = located
+            .as_ref()
+            .map(|located| &located.name)
+            .filter(|name| self.namespace.is_none() || names.contains(*name));
+        let name = match (self.project.as_ref().or(local), names.first()) {
+            (Some(name), _) => name.clone(),
+            (None, Some(only)) if names.len() == 1 => only.clone(),
+            (None, Some(_)) => {
+                bail!("the namespace {namespace} has the projects {}; pass --project", Vec::from_iter(names).join(", "))
+            }
+            (None, None) => bail!("the namespace {namespace} has no deployed project"),
+        };
+        ensure!(
+            names.contains(&name),
+            "the project {name} is not deployed in the namespace {namespace}; run `balsa deploy`, or pass --namespace"
+        );
+        let is_implied = self.namespace.is_none() && self.project.is_none();
+        Ok((
+            Project { name, namespace, cluster },
+            located.filter(|_| is_implied).map(|located| Origin::of(&located.directory)),
+        ))
+    }
+
+    /// A directory of the same name must not lead to another project.
+    async fn project(&self) -> Result<Project> {
+        let (project, origin) = self.find().await?;
+        if let Some(origin) = origin {
+            let history = crate::release::History::of(project.live(&project.read(&["Secret"]).await?))?;
+            if let Some((crate::origin::Relation::Different, other)) = history.relation(&origin) {
+                bail!(
+                    "the project {} was deployed from {other}, and this is {origin}; pass -n {} if you mean that project",
+                    project.name,
+                    project.namespace
+                );
+            }
+        }
+        Ok(project)
+    }
+}
+
+/// The workload of a service, as the file or the cluster names it.
+fn workload<'a>(live: Live<'a>, service: &str) -> Result<&'a Value> {
+    let all = || live.own(&compose::WORKLOADS);
+    all().find(|workload| object::name(workload) == compose::label(service)).with_context(|| {
+        let names = Vec::from_iter(all().map(object::name));
+        format!(
+            "the project has no service {service:?}; it has {}",
+            if names.is_empty() { "none".into() } else { names.join(", ") }
+        )
+    })
+}
+
+/// Returns the exit code.
+pub fn run(command: &Command) -> Result<i32> {
+    crate::block_on(async {
+        match command {
+            Command::Exec(args) => return containers::exec(args).await,
+            Command::Run(args) => return run::run(args).await,
+            Command::Ps(args) => ps::run(args).await?,
+            Command::Logs(args) => logs::run(args).await?,
+            Command::Restart(args) => containers::restart(args).await?,
+            Command::History(args) => releases::history(args).await?,
+            Command::Rollback(args) => releases::rollback(args).await?,
+            Command::Env(args) => env::run(args).await?,
+            Command::Down(args) => releases::down(args).await?,
+            Command::Prune(args) => releases::prune(args).await?,
+        }
+        Ok(0)
+    })
+}

@@ -1,0 +1,99 @@
+//! `balsa app ps`.
+
+use super::Scope;
+use crate::object::{self, Live, REMOVED_KINDS, has_condition, is_entrance, name};
+use crate::progress::{self, Progress};
+use crate::release::History;
+use crate::{hosts, urls};
+use anyhow::Result;
+use cli_support::output::{Format, print_table};
+use cli_support::text::printable;
+use cli_support::{eprintln, println};
+use objects::Value;
+use objects::compose::Condition;
+use objects::views::{Pod, Workload};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    scope: Scope,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row<'a> {
+    service: &'a str,
+    state: &'static str,
+    /// Why it does not work.
+    cause: String,
+    ready: usize,
+    replicas: i64,
+    restarts: i64,
+    image: &'a str,
+    nodes: BTreeSet<&'a str>,
+    urls: Vec<String>,
+}
+
+fn row<'a>(workload: &'a Value, live: Live<'a>) -> Row<'a> {
+    let (view, service) = (Workload::of(workload), name(workload));
+    let replicas =
+        view.spec().replicas().or(view.spec().parallelism()).or(view.status().desired_number_scheduled()).unwrap_or(0);
+    let pods = Vec::from_iter(live.pods(service).filter(|pod| !object::is_deleted(pod)));
+    let ready = pods.iter().filter(|pod| has_condition(pod, "Ready")).count();
+    let (state, cause) = match progress::of(workload, Condition::Ready, live.cluster) {
+        _ if has_condition(workload, "Complete") => ("completed", String::new()),
+        _ if view.spec().replicas() == Some(0) => ("stopped", String::new()),
+        Progress::Done(_) | Progress::Running(_) => ("running", String::new()),
+        Progress::Waiting(why) | Progress::Blocked(why) => ("starting", why),
+        Progress::Failed(why) => ("failing", why),
+    };
+    let leads_here = |entrance: &&Value| {
+        object::owner(entrance).as_deref() == Some(service) || hosts::workloads(entrance).contains(&service)
+    };
+    let entrances = live.own(&["Ingress", "Service"]).filter(|one| is_entrance(one)).filter(leads_here);
+    Row {
+        service,
+        state,
+        cause,
+        ready,
+        replicas,
+        restarts: pods.iter().map(|pod| progress::restarts(pod)).sum(),
+        image: object::image(workload),
+        nodes: pods.iter().map(|pod| Pod::of(pod).spec().node_name()).filter(|node| !node.is_empty()).collect(),
+        urls: entrances.flat_map(|entrance| urls::of(entrance, live)).collect(),
+    }
+}
+
+pub(super) async fn run(args: &Args) -> Result<()> {
+    let project = args.scope.project().await?;
+    let cluster = project.read(&[&REMOVED_KINDS[..], &["Pod", "Event", "Secret"]].concat()).await?;
+    let (live, history) = (project.live(&cluster), History::of(project.live(&cluster))?);
+    let mut rows = Vec::from_iter(live.own(&compose::WORKLOADS).map(|workload| row(workload, live)));
+    rows.sort_by_key(|row| row.service);
+    for row in &mut rows {
+        row.cause = history.0.iter().fold(row.cause.clone(), |text, release| release.contents.variables.hide(&text));
+    }
+    if args.output == Format::Json {
+        println!("{}", serde_json::to_string_pretty(&objects::json!({"services": rows}))?);
+        return Ok(());
+    }
+    let cells = |row: &Row| {
+        let (ready, nodes) =
+            (format!("{}/{}", row.ready, row.replicas), Vec::from_iter(row.nodes.iter().copied()).join(","));
+        vec![row.service.into(), row.state.into(), ready, row.restarts.to_string(), nodes, row.urls.join(" ")]
+    };
+    let header = ["SERVICE", "STATE", "READY", "RESTARTS", "NODES", "URLS"].map(String::from).into();
+    print_table(&Vec::from_iter([header].into_iter().chain(rows.iter().map(cells))));
+    rows.iter()
+        .filter(|row| !row.cause.is_empty())
+        .for_each(|row| eprintln!("{}: {}", row.service, printable(&row.cause)));
+    if let Some(last) = history.intended().filter(|release| release.is_unfinished()) {
+        eprintln!("Release {} is not complete; see `balsa app history`.", last.number);
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! `balsa app history`, `rollback`, `down` and `prune`.
+
+use super::Scope;
+use crate::apply::Executor;
+use crate::args::{Allowed, Rollout};
+use crate::check::Findings;
+use crate::hosts::{self, Remembered};
+use crate::lock::Lock;
+use crate::object::{self, CLAIM, Live, kind, name};
+use crate::origin::{Origin, Relation};
+use crate::plan::{Mode, Plan};
+use crate::release::{Action, Contents, History, Release, State};
+use crate::render::Wanted;
+use crate::transaction::{self, Change, Transaction};
+use crate::{baseline, guards, merge, retention};
+use anyhow::{Context, Result, bail, ensure};
+use cli_support::output::{Format, print_table};
+use cli_support::text::printable;
+use cli_support::{eprintln, println};
+use compose::routes::Host;
+use objects::views::{Ingress, Service};
+use objects::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// For the commands that wait for no service.
+const PLAIN: Rollout = Rollout { timeout: Duration::from_secs(180), no_rollback: true, no_check: true };
+
+#[derive(clap::Args)]
+pub struct HistoryArgs {
+    #[command(flatten)]
+    scope: Scope,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(clap::Args)]
+pub struct Rollback {
+    #[command(flatten)]
+    scope: Scope,
+    /// The release. Defaults to the one before the current, or after a failure to the last that worked.
+    release: Option<u32>,
+    /// Stop serving this host, whose service the release does not have. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    remove_host: Vec<Host>,
+    /// Replace a pod although it has data that is in no volume of the project.
+    #[arg(long)]
+    erase_data: bool,
+    #[command(flatten)]
+    rollout: Rollout,
+}
+
+#[derive(clap::Args)]
+pub struct Down {
+    #[command(flatten)]
+    scope: Scope,
+    /// Also delete the project's volumes, with all their data.
+    #[arg(short, long)]
+    volumes: bool,
+    /// Delete a pod although it has data that is in no volume of the project.
+    #[arg(long)]
+    erase_data: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Prune {
+    #[command(flatten)]
+    scope: Scope,
+    /// Keep only this many releases that worked, with the current one. Releases that cannot be restored are always dropped.
+    #[arg(long, default_value_t = retention::RELEASES_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
+    keep: u32,
+}
+
+fn description(action: Action) -> String {
+    match action {
+        Action::Deploy => "deploy".into(),
+        Action::Rollback(number) => format!("rollback to {number}"),
+        Action::Variables => "variables".into(),
+        Action::Down => "down".into(),
+        Action::Adopted => "found running".into(),
+        Action::Mixed(number) => format!("{number}, with newer stateful services"),
+    }
+}
+
+fn state(release: &Release, history: &History) -> &'static str {
+    match release.state {
+        State::Succeeded if history.succeeded().next().is_some_and(|last| last.number == release.number) => "current",
+        State::Succeeded => "superseded",
+        State::Pending if history.next_number() == release.number + 1 => "pending",
+        State::Pending | State::Interrupted => "interrupted",
+        State::Failed => "failed",
+        State::RolledBack => "rolled back",
+    }
+}
+
+pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
+    let project = args.scope.project().await?;
+    let cluster = project.read(&["Secret"]).await?;
+    let history = History::of(project.live(&cluster))?;
+    let lost = BTreeMap::from_iter(retention::unrestorable(&project, &history, project.live(&cluster)).await?);
+    let commit = |release: &Release| release.origin.as_ref().map(Origin::commit).unwrap_or_default();
+    if args.output == Format::Json {
+        let entry = |one: &Release| {
+            json!({
+                "number": one.number, "state": state(one, &history), "time": one.time, "user": one.user, "commit": commit(one),
+                "change": description(one.action), "cannotBeRestored": lost.get(&one.number),
+            })
+        };
+        println!("{:#}", json!({"releases": Value::from_iter(history.0.iter().map(entry))}));
+        return Ok(());
+    }
+    let row = |one: &Release| {
+        let commit = if commit(one).is_empty() { "-".into() } else { commit(one) };
+        [
+            one.number.to_string(),
+            state(one, &history).into(),
+            one.time.clone(),
+            one.user.clone(),
+            commit,
+            description(one.action),
+        ]
+    };
+    let header = ["RELEASE", "STATE", "TIME", "USER", "COMMIT", "CHANGE"].map(String::from);
+    let rows = [header].into_iter().chain(history.0.iter().map(row));
+    print_table(&Vec::from_iter(rows.map(|cells| cells.iter().map(|cell| printable(cell)).collect())));
+    for (number, why) in lost {
+        eprintln!("Release {number} cannot be restored, because {}; `balsa app prune` drops it.", printable(&why));
+    }
+    if history.0.is_empty() {
+        eprintln!("The project has no recorded release. The next deploy records what runs now as the first.");
+    }
+    Ok(())
+}
+
+/// Makes a release from recorded objects. No one-off service runs.
+pub(super) async fn restore(
+    transaction: &mut Transaction<'_>,
+    lock: &Lock<'_>,
+    (action, origin): (Action, Option<Origin>),
+    wanted: Wanted,
+    allowed: Allowed,
+) -> Result<()> {
+    let live = transaction.live();
+    let lasting_jobs = baseline::restorable_jobs(&wanted.contents, live);
+    let plan = Plan::of(&wanted, live, Mode::Restore { lasting_jobs: &lasting_jobs }, transaction.snapshot.ca);
+    let obstacles = guards::data(&plan, &wanted, live, allowed);
+    let change = Change { action, origin, wanted, plan, pushed: BTreeSet::new() };
+    transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
+    transaction.commit(lock, &change).await
+}
+
+pub(crate) fn target(history: &History, number: Option<u32>) -> Result<&Release> {
+    let Some(number) = number else {
+        let is_complete = history.intended().is_some_and(|release| !release.is_unfinished());
+        let mut earlier = history.succeeded().skip(is_complete.into()).filter(|release| release.action != Action::Down);
+        return earlier.next().context("there is no earlier release that worked; see `balsa app history`");
+    };
+    let release = history.0.iter().find(|release| release.number == number);
+    let release = release.with_context(|| format!("there is no release {number}; see `balsa app history`"))?;
+    ensure!(
+        release.state == State::Succeeded && release.action != Action::Down,
+        "release {number} never ran; see `balsa app history`"
+    );
+    Ok(release)
+}
+
+/// Whether the release has the Services and ports of an Ingress.
+fn serves(contents: &Contents, ingress: &Value) -> bool {
+    objects::kinds::ingress::backends(Ingress::of(ingress)).map(|backend| backend.service()).all(|backend| {
+        let service =
+            contents.objects.iter().find(|object| kind(object) == "Service" && name(object) == backend.name());
+        service.is_some_and(|service| {
+            Service::of(service).spec().ports().iter().any(|port| port.name() == backend.port().name())
+        })
+    })
+}
+
+/// The release's contents with today's hosts. Each leads where it did in that release, or else where it does now. Pure.
+pub(crate) fn with_current_hosts(
+    contents: &Contents,
+    known: Vec<Remembered>,
+    removed: &[Host],
+    live: Live,
+) -> Result<Contents> {
+    let mut restored = contents.clone();
+    let recorded = Vec::from_iter(restored.objects.extract_if(.., |object| kind(object) == "Ingress"));
+    restored.hosts = known.into_iter().filter(|host| removed.iter().all(|other| other.name != host.name)).collect();
+    let mut kept = Vec::new();
+    for host in &restored.hosts {
+        let present = live.get("Ingress", &host.name).map(merge::applied);
+        let is_served = present.is_some();
+        match recorded
+            .iter()
+            .find(|ingress| name(ingress) == host.name)
+            .cloned()
+            .or(present.filter(|ingress| serves(contents, ingress)))
+        {
+            Some(ingress) => kept.push(ingress),
+            None if is_served => bail!(
+                "that release cannot serve {0}, which leads to {1}; pass --remove-host {0} to drop it",
+                host.name,
+                host.workload
+            ),
+            None => {}
+        }
+    }
+    restored.objects.extend(kept);
+    Ok(restored)
+}
+
+pub(super) async fn rollback(args: &Rollback) -> Result<()> {
+    let project = args.scope.project().await?;
+    transaction::locked(&project, args.rollout, async |mut transaction, lock| {
+        let (live, history) = (transaction.live(), &transaction.history);
+        let Release { number, origin, contents, .. } = target(history, args.release)?.clone();
+        let has_images = !contents.built_in_images().is_empty();
+        let listed = if has_images { project.cluster.registry.list(&project.namespace).await? } else { Vec::new() };
+        if let Some(why) = retention::obstacle(&contents, live, &listed) {
+            bail!("release {number} cannot be restored, because {why}; choose another, or deploy its commit");
+        }
+        let contents = with_current_hosts(&contents, hosts::remembered(live, history), &args.remove_host, live)?;
+        let mut notes = baseline::migrations(&contents, live);
+        let variables =
+            history.intended().map(|last| last.contents.variables.differences(&contents.variables)).unwrap_or_default();
+        notes.extend(variables.iter().map(|name| format!("The variable {name} is as it was in release {number}.")));
+        let stopped =
+            contents.lasting_jobs.difference(&baseline::restorable_jobs(&contents, live)).cloned().collect::<Vec<_>>();
+        notes.extend(
+            stopped
+                .iter()
+                .map(|name| format!("{name} has no restart policy, so it was not started; `balsa deploy` starts it.")),
+        );
+        eprintln!("Rolling back to release {number}");
+        let (wanted, allowed) =
+            (Wanted { contents, ..Wanted::default() }, Allowed { erase_data: args.erase_data, ..Allowed::default() });
+        restore(&mut transaction, lock, (Action::Rollback(number), origin), wanted, allowed).await?;
+        notes.iter().for_each(|note| eprintln!("{}", printable(note)));
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn down(args: &Down) -> Result<()> {
+    let (project, origin) = args.scope.find().await?;
+    transaction::locked(&project, PLAIN, async |mut transaction, lock| {
+        let (live, history) = (transaction.live(), &transaction.history);
+        if let Some((Relation::Different | Relation::Unknown, other)) =
+            origin.and_then(|origin| history.relation(&origin))
+        {
+            bail!(
+                "the project {} was deployed from {other}; pass -n {} if you mean that project",
+                project.name,
+                project.namespace
+            );
+        }
+        let (earlier, origin) =
+            history.intended().map(|last| (last.contents.clone(), last.origin.clone())).unwrap_or_default();
+        let mut workloads = live.own(&compose::WORKLOADS).filter(|_| !args.volumes && !args.erase_data);
+        if let Some(why) = workloads.find_map(|workload| guards::lost_data(name(workload), &earlier, live)) {
+            bail!("{why}");
+        }
+        drop(workloads);
+        let claims = Vec::from_iter(live.own(&[CLAIM]).cloned());
+        let contents = Contents { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
+        restore(
+            &mut transaction,
+            lock,
+            (Action::Down, origin),
+            Wanted { contents, ..Wanted::default() },
+            Allowed::default(),
+        )
+        .await?;
+        let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
+        for claim in claims.iter().filter(|_| args.volumes) {
+            executor.delete(claim).await?;
+        }
+        if !args.volumes && !claims.is_empty() {
+            eprintln!(
+                "The data stays in {}; pass --volumes to delete it.",
+                Vec::from_iter(claims.iter().map(object::name)).join(", ")
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn prune(args: &Prune) -> Result<()> {
+    let project = args.scope.project().await?;
+    transaction::locked(&project, PLAIN, async |mut transaction, lock| {
+        let lost = retention::unrestorable(&project, &transaction.history, transaction.live()).await?;
+        let mut numbers = retention::surplus(&transaction.history, args.keep as usize);
+        numbers.extend(lost.into_iter().map(|(number, _)| number));
+        let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
+        retention::drop_releases(&executor, &mut transaction.history, &numbers, true).await?;
+        numbers.iter().for_each(|number| println!("Dropped release {number}"));
+        let pruned = project.cluster.registry.prune(&project.namespace).await?;
+        println!("Removed {} manifests and {} layers", pruned.manifests, pruned.layers);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,186 @@
+//! `balsa app run`: a pod that has a service's settings, and gets none of its traffic.
+
+use super::{Scope, workload};
+use crate::apply::pause;
+use crate::object::{self, Live, name, path};
+use crate::project::Project;
+use crate::variables::Assignment;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use cli_support::output;
+use cli_support::text::printable;
+use inventory::{causes, pods, resource};
+use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy, Workload};
+use objects::{Value, json};
+use protos::objects::{ExecStart, LogsRequest};
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+/// On the pod, with its name as the value.
+const RUN: &str = "deploy.balsa.dev/run";
+/// The pod of a command that was killed stops after a day.
+const LIFE_MAX_S: u64 = 86_400;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    scope: Scope,
+    /// Do not allocate a terminal.
+    #[arg(short = 'T', long)]
+    no_tty: bool,
+    /// Pass standard input to the command although it is not a terminal.
+    #[arg(short, long)]
+    interactive: bool,
+    /// Set a variable for this command. Can be repeated.
+    #[arg(short, long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+    /// Run this program in place of the image's entrypoint.
+    #[arg(long)]
+    entrypoint: Option<String>,
+    /// How long to wait for the container to start, in seconds or as a duration such as 5m.
+    #[arg(long, default_value = "180", value_parser = cli_support::text::duration)]
+    timeout: Duration,
+    /// The service.
+    service: String,
+    /// The command and its arguments. Defaults to the service's own.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+struct Streams {
+    has_input: bool,
+    is_terminal: bool,
+}
+
+/// Kubernetes would expand `$(NAME)`, and reduce `$$`.
+fn literal(word: &str) -> String {
+    word.replace('$', "$$")
+}
+
+fn pod(workload: &Value, args: &Args, streams: Streams, variables: &[Assignment], name: &str) -> Value {
+    let template = Workload::of(workload).spec().template();
+    let networks = template.metadata().labels().iter().filter(|(key, _)| key.starts_with(compose::NETWORK));
+    let labels = Value::from_iter(networks.chain([(RUN, name)]));
+    let metadata = json!({"name": name, "labels": labels, "annotations": template.metadata().annotations()});
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec()});
+    let mut spec = Pod::edit(&mut pod).spec();
+    spec.by_ref().restart_policy().set(RestartPolicy::Never);
+    spec.by_ref().active_deadline_seconds().set(LIFE_MAX_S);
+    spec.by_ref().affinity().pod_anti_affinity().remove();
+    for container in spec.containers().iter_mut().take(1) {
+        let mut container = Container::edit(container);
+        container.by_ref().readiness_probe().remove();
+        container.by_ref().startup_probe().remove();
+        container.by_ref().lifecycle().pre_stop().remove();
+        container.by_ref().ports().remove();
+        container.by_ref().stdin().set(streams.has_input);
+        container.by_ref().stdin_once().set(streams.has_input);
+        container.by_ref().tty().set(streams.is_terminal);
+        if let Some(program) = &args.entrypoint {
+            container.by_ref().command().set(vec![literal(program)]);
+        }
+        if !args.command.is_empty() || args.entrypoint.is_some() {
+            container.by_ref().args().set(Vec::from_iter(args.command.iter().map(|word| literal(word))));
+        }
+        for Assignment { name, value } in variables {
+            container.by_ref().env().push(json!({"name": name.name, "value": literal(value)}));
+        }
+    }
+    pod
+}
+
+/// The service's NetworkPolicy, for the pod.
+fn policy(live: Live, service: &str, name: &str) -> Option<Value> {
+    let spec = NetworkPolicy::of(live.get("NetworkPolicy", service)?).spec();
+    let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec});
+    NetworkPolicy::edit(&mut policy).spec().pod_selector().set(json!({"matchLabels": {RUN: name}}));
+    Some(policy)
+}
+
+/// Returns the pod once `is_reached` is true of it.
+async fn wait(project: &Project, pod: &Value, timeout: Duration, is_reached: fn(&Value) -> bool) -> Result<Value> {
+    let started = Instant::now();
+    loop {
+        let present = project.cluster.rest.get(&path(pod)).await?.context("the pod was deleted")?;
+        if is_reached(&present) {
+            return Ok(present);
+        }
+        if started.elapsed() > timeout {
+            let why =
+                causes::of_pod(&present, &project.read(&["Event"]).await?).unwrap_or("it is still running".into());
+            bail!("{} (after {} s; see --timeout)", printable(&why), timeout.as_secs());
+        }
+        pause(started).await;
+    }
+}
+
+async fn print_log(project: &Project, pod: &Value, follow: bool) -> Result<()> {
+    let request =
+        LogsRequest { namespace: project.namespace.clone(), pod: name(pod).into(), follow, ..LogsRequest::default() };
+    let mut client = cli_support::connection::objects_client(project.cluster.grpc.connect().await?);
+    let failed = |status: tonic::Status| anyhow!("{}", status.message());
+    let mut chunks = client.logs(request).await.map_err(failed)?.into_inner();
+    while let Some(chunk) = chunks.message().await.map_err(failed)? {
+        output::bytes(&chunk.data);
+    }
+    Ok(())
+}
+
+async fn follow(project: &Project, pod: &Value, streams: Streams, timeout: Duration) -> Result<i32> {
+    let started = wait(project, pod, timeout, |pod| object::is_running(pod) || pods::has_finished(pod)).await?;
+    let attaches = streams.has_input && !pods::has_finished(&started);
+    let printed = print_log(project, pod, !attaches).await;
+    if attaches {
+        let (namespace, pod) = (project.namespace.clone(), name(pod).into());
+        let start = ExecStart { namespace, pod, stdin: true, tty: streams.is_terminal, ..ExecStart::default() };
+        // The command can have exited meanwhile, and its status then has the result.
+        if let Err(error) = cli_support::exec::run(&project.cluster.access, start).await {
+            wait(project, &started, Duration::from_secs(3), pods::has_finished).await.map_err(|_| error)?;
+        }
+    }
+    let finished = wait(project, pod, Duration::from_secs(LIFE_MAX_S), pods::has_finished).await?;
+    let exit = Pod::of(&finished).status().container_statuses().first().unwrap_or_default().state().terminated();
+    ensure!(exit.reason() != "StartError", "the command cannot start: {}", printable(exit.message()));
+    printed?;
+    let code = exit
+        .exit_code()
+        .with_context(|| format!("the pod failed: {}", printable(Pod::of(&finished).status().message())))?;
+    Ok(i32::try_from(code).unwrap_or(1))
+}
+
+pub(super) async fn run(args: &Args) -> Result<i32> {
+    let variables = args.env.iter().map(|text| Assignment::parse(text, |name| std::env::var(name).ok()));
+    let variables = variables.collect::<Result<Vec<_>>>().context("--env")?;
+    let project = args.scope.project().await?;
+    let cluster = project.read(&[&compose::WORKLOADS[..], &["NetworkPolicy", "Secret"]].concat()).await?;
+    let (live, history) = (project.live(&cluster), crate::release::History::of(project.live(&cluster))?);
+    // After a rollback, a one-off service is missing in the cluster, or is that of the failed release.
+    let recorded = history.intended().and_then(|release| release.contents.workload(&compose::label(&args.service)));
+    let workload = recorded.filter(|one| object::is_job(one)).map_or_else(|| workload(live, &args.service), Ok)?;
+    let is_terminal = !args.no_tty && cli_support::exec::has_terminal();
+    let streams = Streams { has_input: args.interactive || std::io::stdin().is_terminal(), is_terminal };
+    let name = format!("{}-run-{:06x}", name(workload), cli_support::seed() >> 40);
+    let create = async |object: &Value| {
+        project.cluster.create(&resource(object::kind(object)).path(&project.namespace, ""), object).await
+    };
+    let mut created = Vec::new();
+    let work = async {
+        if let Some(policy) = policy(live, object::name(workload), &name) {
+            created.push(create(&policy).await?);
+        }
+        let pod = created.push_mut(create(&pod(workload, args, streams, &variables, &name)).await?).clone();
+        if let [policy, _] = created.as_slice() {
+            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": Object::of(&pod).uid()});
+            project.cluster.rest.merge(&path(policy), &json!({"metadata": {"ownerReferences": [owner]}})).await?;
+        }
+        follow(&project, &pod, streams, args.timeout).await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        _ = cli_support::stop_signal() => Err(anyhow!("interrupted")),
+    };
+    for object in created.iter().rev() {
+        inventory::target::remove(&project.cluster.rest, object).await?;
+    }
+    result
+}

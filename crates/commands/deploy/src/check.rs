@@ -1,0 +1,274 @@
+//! Asks the cluster whether a plan can work, before its first write.
+
+use crate::object::{self, CLAIM, Live, is_workload, kind, name, subject};
+use crate::plan::{Plan, Write};
+use crate::project::Project;
+use anyhow::{Result, anyhow};
+use cli_support::progress::Progress;
+use cli_support::rest::{self, JSON};
+use http::{Method, StatusCode, header};
+use inventory::resource;
+use objects::views::{Object, Pod, Workload};
+use objects::{Value, json};
+use protos::observe::observe_client::ObserveClient;
+use protos::observe::try_pod_response::Image;
+use protos::observe::{Placement, PlanRequest, TryPodRequest, TryPodResponse};
+use std::collections::BTreeSet;
+use tonic::Code;
+
+/// A routed port that is also published has two names, so that each Service can follow its own.
+const OWN_WARNING: &str = "spec.template.spec.containers[0].ports[";
+
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) failures: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+pub(crate) struct Trial<'a> {
+    pub(crate) pod: &'a Value,
+    /// Empty for any.
+    pub(crate) node: &'a str,
+    pub(crate) skips_image: bool,
+}
+
+struct Checker<'a> {
+    project: &'a Project,
+    live: Live<'a>,
+    plan: &'a Plan,
+    findings: Findings,
+}
+
+/// Before the first deploy, `--dry-run` has no namespace, and another stands in for it.
+fn namespace<'a>(live: Live<'a>) -> &'a str {
+    if live.cluster.get("Namespace", "", live.namespace).is_some() { live.namespace } else { "default" }
+}
+
+/// A pod as the workload's controller would create it.
+pub(crate) fn pod_of(workload: &Value) -> Value {
+    let (template, owner) = (Workload::of(workload).spec().template(), Object::of(workload));
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": template.metadata(), "spec": template.spec()});
+    let kind = if owner.kind() == "Deployment" { "ReplicaSet" } else { owner.kind() };
+    Pod::edit(&mut pod).metadata().name().set(format!("{}-trial", owner.name()));
+    let reference = json!({"apiVersion": owner.api_version(), "kind": kind, "name": owner.name(), "uid": "trial", "controller": true});
+    Pod::edit(&mut pod).metadata().owner_references().set(vec![reference]);
+    pod
+}
+
+/// `None` if the masters do not have the RPC.
+pub(crate) async fn try_pod(project: &Project, live: Live<'_>, trial: Trial<'_>) -> Result<Option<TryPodResponse>> {
+    let (pod, node) = (trial.pod.to_string().into(), trial.node.into());
+    let request = TryPodRequest { namespace: namespace(live).into(), pod, node, skip_image: trial.skips_image };
+    match project.cluster.grpc.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await {
+        Ok(response) => Ok(Some(response)),
+        Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => Ok(None),
+        Err(error) => Err(anyhow!("its pod would be rejected: {error}")),
+    }
+}
+
+/// The text of a header such as `299 - "text"`.
+fn warning(value: &header::HeaderValue) -> String {
+    let text = String::from_utf8_lossy(value.as_bytes());
+    let quoted = text.find('"').map_or(&*text, |at| &text[at..]);
+    serde_json::from_str(quoted).unwrap_or_else(|_| quoted.into())
+}
+
+impl Checker<'_> {
+    fn has_namespace(&self) -> bool {
+        namespace(self.live) == self.live.namespace
+    }
+
+    fn fail(&mut self, object: &Value, why: impl std::fmt::Display) {
+        self.findings.failures.push(format!("{}: {why}", subject(object)));
+    }
+
+    fn body(&self, write: &Write) -> Value {
+        write.body(self.live.counterpart(&write.object).filter(|_| !write.is_new))
+    }
+
+    async fn dry_run(&mut self, write: &Write) -> Result<()> {
+        let (mut body, resource) = (self.body(write), resource(kind(&write.object)));
+        Object::edit(&mut body).metadata().namespace().set(namespace(self.live));
+        Object::edit(&mut body).metadata().resource_version().remove();
+        let (method, name) = if write.is_new { (Method::POST, "") } else { (Method::PUT, name(&write.object)) };
+        let path = format!("{}?dryRun=All", resource.path(namespace(self.live), name));
+        let response = self.project.cluster.rest.send(method, &path, JSON, body.to_string().into()).await?;
+        let warnings = response
+            .headers()
+            .get_all(header::WARNING)
+            .iter()
+            .map(warning)
+            .filter(|text| !text.starts_with(OWN_WARNING));
+        self.findings.warnings.extend(warnings.map(|text| format!("{}: {text}", subject(&write.object))));
+        // The plan can free the quota first, which `quota` predicts.
+        let may_be_freed = write.is_new && self.plan.deletions().any(|old| kind(old) == kind(&write.object));
+        match response.status() {
+            status if status.is_success() || status == StatusCode::CONFLICT => {}
+            StatusCode::FORBIDDEN
+                if !self.has_namespace()
+                    || (may_be_freed && self.live.cluster.all("ResourceQuota", self.live.namespace).count() > 0) => {}
+            _ => self.fail(&write.object, rest::message(&response)),
+        }
+        Ok(())
+    }
+
+    async fn predict(&self, objects: &[Value]) -> Result<Vec<Placement>, String> {
+        let objects = objects.iter().map(|object| object.to_string().into()).collect();
+        let request = PlanRequest { namespace: self.live.namespace.into(), objects };
+        let plan =
+            self.project.cluster.grpc.call(async |channel| ObserveClient::new(channel).plan(request.clone()).await);
+        plan.await.map(|plan| plan.placements).map_err(|error| error.to_string())
+    }
+
+    /// The pods of all changed workloads, in place of their old ones. Returns the placements.
+    async fn room(&mut self, workloads: &[&Write]) -> Vec<Placement> {
+        let claims = Vec::from_iter(
+            self.plan.writes().filter(|write| kind(&write.object) == CLAIM).map(|write| write.object.clone()),
+        );
+        let mut objects = claims.clone();
+        let before_commit = self.plan.steps.iter().take_while(|step| !matches!(step, crate::plan::Step::Commit));
+        for step in before_commit {
+            if let crate::plan::Step::Delete(old) = step
+                && is_workload(old)
+                && workloads.iter().all(|write| !object::is_same(&write.object, old))
+            {
+                let mut emptied = crate::merge::applied(old);
+                let count = Workload::edit(&mut emptied).spec();
+                if object::is_job(old) {
+                    count.parallelism().set(0)
+                } else {
+                    count.replicas().set(0)
+                }
+                objects.push(emptied);
+            }
+        }
+        objects.extend(workloads.iter().map(|write| for_prediction(self.body(write))));
+        let placements = self.require_room(&objects, "its pods").await;
+        let rolling = Vec::from_iter(workloads.iter().filter(|write| self.needs_extra_room(write)));
+        for write in rolling {
+            let mut pod = pod_of(&self.body(write));
+            Pod::edit(&mut pod).metadata().owner_references().remove();
+            let what = "the new version, which starts before the old one stops,";
+            if self.findings.failures.is_empty() {
+                self.require_room(&[claims.clone(), vec![pod]].concat(), what).await;
+            }
+        }
+        placements
+    }
+
+    fn needs_extra_room(&self, write: &Write) -> bool {
+        let old = self.live.counterpart(&write.object).filter(|old| kind(old) == "Deployment" && !write.is_new);
+        let is_rolling = |old: &Value| {
+            !object::stops_first(old)
+                && !object::stops_first(&write.object)
+                && Workload::of(old).spec().replicas() != Some(0)
+        };
+        old.is_some_and(is_rolling) && write.lines.iter().any(|line| line.starts_with("spec.template."))
+    }
+
+    async fn require_room(&mut self, objects: &[Value], what: &str) -> Vec<Placement> {
+        let placements = match self.predict(objects).await {
+            Ok(placements) => placements,
+            Err(why) => {
+                self.findings.failures.push(format!("{what} would be rejected: {why}"));
+                return Vec::new();
+            }
+        };
+        let mut reported = BTreeSet::new();
+        for placement in placements.iter().filter(|one| one.node.is_empty()) {
+            let workload = workload_of(placement);
+            if reported.insert(workload) {
+                self.findings.failures.push(format!("{workload}: {what} would find no node: {}", placement.message));
+            }
+        }
+        placements
+    }
+
+    /// Returns whether the masters can check it.
+    async fn pod(&mut self, write: &Write, node: Option<&str>) -> bool {
+        let pod = pod_of(&self.body(write));
+        let trial = Trial { pod: &pod, node: node.unwrap_or_default(), skips_image: node.is_none() };
+        match try_pod(self.project, self.live, trial).await {
+            Ok(Some(TryPodResponse { image: Some(Image::Failure(why)), node, .. })) => {
+                self.fail(
+                    &write.object,
+                    format!("the node {node} cannot pull {}: {why}", object::image(&write.object)),
+                );
+            }
+            Ok(response) => return response.is_some(),
+            Err(error) => self.fail(&write.object, error),
+        }
+        true
+    }
+
+    /// A tag can name an image whose layers are lost, as after a restore.
+    async fn layers(&mut self, workloads: &[&Write], unpushed: &BTreeSet<oci::Image>) -> Result<()> {
+        let contents = crate::release::Contents {
+            objects: workloads.iter().map(|write| write.object.clone()).collect(),
+            ..Default::default()
+        };
+        let mut needed = contents.built_in_images();
+        needed.retain(|image| !unpushed.contains(image) && image.repository.namespace == self.live.namespace);
+        if !needed.is_empty() {
+            let listed = self.project.cluster.registry.list(self.live.namespace).await?;
+            let lost = needed.iter().filter(|image| crate::retention::has_lost_layers(image, &listed));
+            self.findings
+                .failures
+                .extend(lost.map(|image| format!("no reachable master has all layers of {image}; push it again")));
+        }
+        Ok(())
+    }
+}
+
+/// Pods are named `WORKLOAD-NUMBER`, with a suffix if that name is taken.
+fn workload_of(placement: &Placement) -> &str {
+    placement.pod.trim_end_matches("-new").rsplit_once('-').map_or("", |(workload, _)| workload)
+}
+
+fn for_prediction(mut workload: Value) -> Value {
+    let metadata = json!({"namespace": Object::of(&workload).namespace(), "name": name(&workload)});
+    Object::edit(&mut workload).metadata().set(metadata);
+    Object::edit(&mut workload).status().remove();
+    workload
+}
+
+/// `unpushed` are the images that this run is about to push.
+pub(crate) async fn plan(
+    project: &Project,
+    live: Live<'_>,
+    plan: &Plan,
+    unpushed: &BTreeSet<oci::Image>,
+) -> Result<Findings> {
+    let (_progress, mut checker) =
+        (Progress::start("Checking the changes"), Checker { project, live, plan, findings: Findings::default() });
+    for write in plan.writes().filter(|write| !write.is_transitional) {
+        checker.dry_run(write).await?;
+    }
+    let workloads = Vec::from_iter(plan.writes().filter(|write| is_workload(&write.object) && !write.is_transitional));
+    if !checker.findings.failures.is_empty() || !checker.has_namespace() || workloads.is_empty() {
+        return Ok(checker.findings);
+    }
+    checker.layers(&workloads, unpushed).await?;
+    for write in &workloads {
+        if !checker.pod(write, None).await {
+            checker
+                .findings
+                .warnings
+                .push("the masters are older than this command, so the pods are not checked".into());
+            return Ok(checker.findings);
+        }
+    }
+    // In a cluster without workers, the pods wait for the first one.
+    let has_no_node = live.cluster.knows("Node", "") && live.cluster.all("Node", "").next().is_none();
+    if !checker.findings.failures.is_empty() || has_no_node {
+        return Ok(checker.findings);
+    }
+    let placements = checker.room(&workloads).await;
+    for write in workloads.iter().filter(|write| object::stops_first(&write.object)) {
+        let nodes = placements.iter().filter(|one| workload_of(one) == name(&write.object) && !one.node.is_empty());
+        for node in BTreeSet::from_iter(nodes.map(|one| one.node.as_str())) {
+            checker.pod(write, Some(node)).await;
+        }
+    }
+    Ok(checker.findings)
+}

@@ -1,0 +1,160 @@
+//! Rejects the changes of a plan that the user did not ask for, and names the flag that allows each. Pure.
+
+use crate::args::Allowed;
+use crate::hosts;
+use crate::object::{self, FILE, Live, is_workload, kind, name, subject};
+use crate::origin::{Origin, Relation};
+use crate::plan::Plan;
+use crate::release::{Contents, History};
+use crate::render::Wanted;
+use compose::images::is_scratch;
+use inventory::pods;
+use objects::compose::{DECLARED_VOLUMES, UNKEPT_VOLUME};
+use objects::views::{Event, Pod};
+use objects::{Value, ValueExt};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// The paths of a pod's `VOLUME` that are in no claim, and are lost with the pod.
+pub(crate) fn unkept_paths(pod: &Value, contents: &Contents, live: Live) -> BTreeSet<PathBuf> {
+    let (spec, workload) = (Pod::of(pod).spec(), pod.label(compose::NAME).unwrap_or_default());
+    if pod.annotation(DECLARED_VOLUMES).is_none() || pods::has_finished(pod) || object::is_deleted(pod) {
+        return BTreeSet::new();
+    }
+    // The new image stands for the old one, unless that is known from an event.
+    let images = contents.images.iter().filter(|(service, _)| compose::label(service) == workload);
+    let declared = images.flat_map(|(_, image)| image.settings.volumes());
+    let is_own = |event: &Event| event.reason() == UNKEPT_VOLUME && event.involved_object().uid() == Pod::of(pod).uid();
+    let events = live.cluster.all("Event", live.namespace).map(Event::of).filter(is_own);
+    let reported = events.filter_map(|event| event.message().split(' ').find(|word| word.starts_with('/')));
+    let is_inspected = spec.containers().iter().any(|container| container.image().contains('@'))
+        || pod.annotation(compose::images::IMAGE_ID).is_some();
+    let mounted = BTreeSet::from_iter(
+        pods::containers(spec).flat_map(|one| one.volume_mounts()).map(|mount| Path::new(mount.mount_path())),
+    );
+    let paths = declared.filter(|_| !is_inspected).chain(reported).map(|path| Path::new("/").join(path));
+    paths.filter(|path| !is_scratch(path) && !mounted.contains(path.as_path())).collect()
+}
+
+/// Why replacing the pods of a workload would erase data.
+pub(crate) fn lost_data(workload: &str, contents: &Contents, live: Live) -> Option<String> {
+    let paths = BTreeSet::from_iter(live.pods(workload).flat_map(|pod| unkept_paths(pod, contents, live)));
+    let path = cli_support::text::quote(&paths.first()?.to_string_lossy());
+    Some(format!(
+        "{workload}: its data in {path} is in no volume of the project, and would be erased with its pod. Save it, for example with \
+         `balsa app exec {workload} -- tar -C {path} -cf - . > {workload}.tar`, and pass --erase-data"
+    ))
+}
+
+/// For the services that stay in the project. Removing a service also removes its containers in Docker.
+pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -> Vec<String> {
+    let replaces_pods =
+        |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.template."));
+    let written = plan.writes().filter(|write| is_workload(&write.object)).filter(replaces_pods);
+    let names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
+    names
+        .into_iter()
+        .filter(|_| !allowed.erase_data)
+        .filter_map(|name| lost_data(name, &wanted.contents, live))
+        .collect()
+}
+
+/// An Ingress must not lead to a service that is not deployed in this run and lacks its backend.
+pub(crate) fn backends(plan: &Plan, wanted: &Wanted) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    for write in plan.writes().filter(|write| kind(&write.object) == "Ingress") {
+        let changes_route = write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
+        for workload in
+            hosts::workloads(&write.object).into_iter().filter(|name| changes_route && wanted.untouched.contains(*name))
+        {
+            obstacles.push(format!("{}: it leads to {workload}; deploy that service too", subject(&write.object)));
+        }
+    }
+    obstacles
+}
+
+/// The place and the files from which a deploy comes.
+pub(crate) struct Source<'a> {
+    pub(crate) origin: &'a Origin,
+    pub(crate) file: &'a str,
+    pub(crate) hosts: &'a hosts::Changes,
+    pub(crate) unset_variables: &'a BTreeSet<String>,
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    Vec::from_iter(names).join(", ")
+}
+
+/// Why files from `origin` may not replace or remove the project.
+pub(crate) fn foreign(history: &History, origin: &Origin) -> Option<String> {
+    let (Relation::Different, other) = history.relation(origin)? else { return None };
+    Some(format!(
+        "the project of this name was deployed from {other}, and this is {origin}; use another --namespace or `name`, or pass --take-over"
+    ))
+}
+
+/// Whether the files can be those of another project with the same name.
+pub(crate) fn other_project(
+    plan: &Plan,
+    wanted: &Wanted,
+    source: &Source,
+    history: &History,
+    live: Live,
+    allowed: Allowed,
+) -> Option<String> {
+    let present = Vec::from_iter(live.own(&compose::WORKLOADS));
+    let has_data = live.own(&[object::CLAIM]).next().is_some();
+    if allowed.take_over || plan.is_empty() || (present.is_empty() && !has_data) {
+        return None;
+    }
+    if let Some(why) = foreign(history, source.origin) {
+        return Some(why);
+    }
+    let is_removed = |workload: &&Value| {
+        wanted.contents.workload(name(workload)).is_none()
+            && !wanted.proxies.iter().any(|proxy| proxy == name(workload))
+    };
+    let removed = Vec::from_iter(present.iter().copied().filter(is_removed));
+    let remedy = "pass --remove-orphans to delete that, or use another --namespace";
+    let of_other_file =
+        removed.iter().find_map(|one| Some((name(one), one.annotation(FILE).filter(|file| *file != source.file)?)));
+    if let (Some((service, file)), false) = (of_other_file, allowed.remove_orphans) {
+        return Some(format!("{service} is from {file:?}, and {:?} lacks it; {remedy}", source.file));
+    }
+    let place = match history.relation(source.origin) {
+        Some((Relation::Same, _)) => return None,
+        Some((_, other)) => other.to_string(),
+        // Without a recorded origin, one common service is enough.
+        None if removed.len() < present.len() => return None,
+        None => "an unknown place".into(),
+    };
+    if !removed.is_empty() && !allowed.remove_orphans {
+        let services = list(removed.iter().map(|one| name(one)));
+        return Some(format!(
+            "the project of this name was deployed from {place}, with {services}, which these files lack; {remedy}"
+        ));
+    }
+    let served = Vec::from_iter(live.own(&["Ingress"]).map(name));
+    let names_a_served_host =
+        source.hosts.added.iter().chain(&source.hosts.removed).any(|host| served.contains(&host.name.as_str()));
+    if served.is_empty() || source.hosts.added.is_empty() || names_a_served_host {
+        return None;
+    }
+    Some(format!(
+        "the project of this name was deployed from {place}, and serves {}. If this is that project, also pass its --host. \
+         Otherwise use another --namespace, or pass --take-over",
+        list(served)
+    ))
+}
+
+/// A clone without the `.env` file would give a database an empty password.
+pub(crate) fn lost_variables(source: &Source, history: &History) -> Option<String> {
+    let earlier = history.succeeded().next()?;
+    let lost = Vec::from_iter(source.unset_variables.intersection(&earlier.contents.interpolated).map(String::as_str));
+    Some(format!(
+        "the files use {}, which release {} had and which is not set now; set it with --env or --env-file, or pass --env {}= for an empty value",
+        list(lost.iter().copied()),
+        earlier.number,
+        lost.first()?
+    ))
+}

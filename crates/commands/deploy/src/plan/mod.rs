@@ -1,0 +1,331 @@
+//! The steps that bring a project from its live objects to a release. Pure.
+//!
+//! Additions come first, then the workloads in the order of their starts, then the entrances, and last the removals. After any
+//! step, each stateless service serves its old or its new version, and a new plan completes the change.
+
+mod transitions;
+mod workloads;
+
+use crate::hosts::{self, Annotations, Ca};
+use crate::merge;
+use crate::object::{self, CLAIM, Live, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
+use crate::render::Wanted;
+use inventory::target::DIGEST;
+use inventory::volume::Volume;
+use objects::compose::Condition;
+use objects::views::{Object, Service};
+use objects::{Value, ValueExt};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Mode<'a> {
+    /// Every service ends up running. The named Jobs were running after the previous release, and start again if they have exited.
+    Deploy { lasting_jobs: &'a BTreeSet<String> },
+    /// No Job starts, apart from the named ones, and only the changed services are awaited.
+    Restore { lasting_jobs: &'a BTreeSet<String> },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Write {
+    pub(crate) object: Value,
+    pub(crate) is_new: bool,
+    /// The fields that change.
+    pub(crate) lines: Vec<String>,
+    /// For a new Ingress.
+    pub(crate) inherited: Annotations,
+    /// A later step writes or deletes the object.
+    pub(crate) is_transitional: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Awaited {
+    pub(crate) object: Value,
+    pub(crate) condition: Condition,
+    pub(crate) is_changed: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    Write(Write),
+    /// Returns after the object and its pods are gone.
+    Delete(Value),
+    /// Fills a new claim of this workload.
+    Copy(Volume, Value),
+    /// With the workload that is not changed if the wait fails.
+    Wait(Vec<Awaited>, Option<String>),
+    /// Fails if another namespace has the host of one of these new Ingresses.
+    CheckHosts(Vec<Value>),
+    /// Gives the workers time to apply the changes so far.
+    Pause,
+    /// The release has succeeded, and only the remains of the previous one are left.
+    Commit,
+    /// Waits until the old pods of these workloads get no more requests, or until they are gone.
+    Drain {
+        workloads: Vec<Value>,
+        until_gone: bool,
+    },
+}
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    pub(crate) steps: Vec<Step>,
+    /// Why the plan must not run.
+    pub(crate) obstacles: Vec<String>,
+}
+
+struct Planner<'a> {
+    wanted: &'a Wanted,
+    live: Live<'a>,
+    mode: Mode<'a>,
+    /// The wanted objects, without those of the untouched services.
+    objects: Vec<Value>,
+    /// The live objects that are still to be deleted.
+    leftovers: Vec<&'a Value>,
+    /// The changed workloads whose readiness no step reports yet.
+    unreported: BTreeSet<String>,
+    plan: Plan,
+}
+
+impl Write {
+    /// `live` is the object as it is now.
+    pub(crate) fn body(&self, live: Option<&Value>) -> Value {
+        let mut body = merge::body(&self.object, live);
+        for (key, text) in self.inherited.iter().filter(|_| live.is_none()) {
+            Object::edit(&mut body).metadata().annotations().insert(key, text.as_str());
+        }
+        body
+    }
+}
+
+/// An import's objects become the project's own when it first needs their names.
+pub(crate) fn is_imported(object: &Value) -> bool {
+    object.annotation(DIGEST).is_some() && object.annotation(PROJECT).is_none()
+}
+
+/// The live objects that the release does not have.
+fn leftovers<'a>(wanted: &Wanted, live: Live<'a>) -> Vec<&'a Value> {
+    let has_service = |name: &str| wanted.contents.workload(name).is_some() && !wanted.untouched.contains(name);
+    // The Service of an import can hold the ports of the proxy.
+    let is_adopted = |object: &Value| {
+        let published = if kind(object) == "Service" { name(object).strip_suffix("-published") } else { None };
+        let is_of_proxy = wanted.proxies.iter().any(|proxy| proxy == published.unwrap_or(name(object)));
+        let is_succeeded = published.is_some_and(has_service) || (is_workload(object) && has_service(name(object)));
+        is_imported(object) && (is_of_proxy || is_succeeded)
+    };
+    let present = REMOVED_KINDS.iter().flat_map(|kind| live.cluster.all(kind, live.namespace));
+    let is_wanted = |object: &Value| wanted.contents.objects.iter().any(|other| object::is_same(other, object));
+    present.filter(|object| (live.is_own(object) || is_adopted(object)) && !is_wanted(object)).collect()
+}
+
+impl<'a> Planner<'a> {
+    fn of_kind(&self, wanted: &str) -> Vec<Value> {
+        self.objects.iter().filter(|object| kind(object) == wanted).cloned().collect()
+    }
+
+    /// Records an obstacle if the live object belongs to others.
+    fn may_change(&mut self, present: &Value) -> bool {
+        let why = match present.annotation(PROJECT) {
+            Some(other) if other != self.live.project => {
+                format!(
+                    "it belongs to the project {other}; use another --namespace, or set `name: {other}` if this is that project"
+                )
+            }
+            // A user can create a claim in advance, to choose its size and class.
+            None if !is_imported(present) && kind(present) == CLAIM => return false,
+            None if !is_imported(present) => {
+                "it exists, and was not created by balsa deploy or import; delete it, or use another --namespace".into()
+            }
+            _ => return true,
+        };
+        self.plan.obstacles.push(format!("{}: {why}", subject(present)));
+        false
+    }
+
+    fn is_deleted(&self, present: &Value) -> bool {
+        self.plan.deletions().any(|deleted| object::is_same(deleted, present))
+    }
+
+    /// Returns whether the object changes.
+    fn write(&mut self, object: &Value, is_transitional: bool) -> bool {
+        let mut present = self.live.counterpart(object).filter(|present| !self.is_deleted(present));
+        if present.is_some_and(|present| !self.may_change(present)) {
+            return false;
+        }
+        let is_headless = |service: &Value| Service::of(service).spec().cluster_ip() == "None";
+        if let Some(old) = present.filter(|old| object::is_deleted(old) || is_headless(old) != is_headless(object)) {
+            if kind(old) == CLAIM {
+                self.plan.obstacles.push(format!(
+                    "{}: it is being deleted; stop the pods that use it with `balsa app down`",
+                    subject(old)
+                ));
+                return false;
+            }
+            self.plan.steps.push(Step::Delete(old.clone()));
+            present = None;
+        }
+        let earlier = self.plan.writes().filter(|write| object::is_same(&write.object, object)).last();
+        let lines = match (present.map(|present| merge::changes(object, present)), earlier) {
+            (_, Some(earlier)) if earlier.object == *object => return true,
+            (Some(None), None) => return false,
+            (lines, _) => lines.flatten().unwrap_or_default(),
+        };
+        let known = &self.wanted.contents.hosts;
+        let inherited = if kind(object) == "Ingress" { hosts::inherited(object, known) } else { Annotations::new() };
+        self.plan.steps.push(Step::Write(Write {
+            object: object.clone(),
+            is_new: present.is_none(),
+            lines,
+            inherited,
+            is_transitional,
+        }));
+        true
+    }
+
+    /// Writes the form of an object that serves both versions.
+    fn write_for_both(&mut self, object: &Value, both: Option<Value>) {
+        match both {
+            Some(both) if both != *object => self.write(&both, true),
+            _ => self.write(object, false),
+        };
+    }
+
+    /// Returns whether there were any.
+    fn delete_leftovers(&mut self, is_due: impl Fn(&Value) -> bool) -> bool {
+        let due = Vec::from_iter(self.leftovers.extract_if(.., |object| is_due(object)));
+        self.plan.steps.extend(due.iter().map(|object| Step::Delete((*object).clone())));
+        !due.is_empty()
+    }
+
+    /// A name that moves to another service keeps its old pods until that service is ready.
+    fn is_moved(&self, service: &Value) -> bool {
+        let selector = |one: &Value| Service::of(one).spec().selector().to_value();
+        !is_entrance(service)
+            && self.live.counterpart(service).is_some_and(|present| selector(present) != selector(service))
+    }
+
+    fn add_prerequisites(&mut self) {
+        for object in self.of_kind(CLAIM).iter().chain(&self.wanted.secrets) {
+            self.write(object, false);
+        }
+        for policy in self.of_kind("NetworkPolicy") {
+            let both = transitions::policy(&policy, self.wanted, self.live);
+            self.write_for_both(&policy, both);
+        }
+        for old in self.leftovers.clone().into_iter().filter(|object| kind(object) == "NetworkPolicy") {
+            if let Some(both) = transitions::last_policy(old, self.wanted) {
+                self.write(&both, true);
+            }
+        }
+        for service in self.of_kind("Service") {
+            if !is_entrance(&service) && !self.is_moved(&service) {
+                let both = self.live.counterpart(&service).and_then(|present| transitions::backend(&service, present));
+                self.write_for_both(&service, both);
+            }
+        }
+    }
+
+    fn switch_entrances(&mut self) {
+        let entrances = Vec::from_iter(self.objects.iter().filter(|object| is_entrance(object)).cloned());
+        let is_deploy = matches!(self.mode, Mode::Deploy { .. });
+        let mut awaited = Vec::new();
+        for object in entrances {
+            let is_changed = self.write(&object, false);
+            if is_changed || is_deploy {
+                awaited.push(Awaited { object, condition: Condition::Ready, is_changed });
+            }
+        }
+        let new_hosts = self.plan.writes().filter(|write| write.is_new && kind(&write.object) == "Ingress");
+        let new_hosts = Vec::from_iter(new_hosts.map(|write| write.object.clone()));
+        if !new_hosts.is_empty() {
+            self.plan.steps.push(Step::CheckHosts(new_hosts));
+        }
+        // A new Service can need the port of an old one.
+        let has_deleted = self.delete_leftovers(is_entrance);
+        let has_changed = has_deleted || awaited.iter().any(|one| one.is_changed);
+        self.plan.steps.extend(has_changed.then_some(Step::Pause));
+        self.plan.steps.extend((!awaited.is_empty()).then_some(Step::Wait(awaited, None)));
+    }
+
+    fn remove_remains(&mut self) {
+        for service in self.of_kind("Service").iter().filter(|service| !is_entrance(service)) {
+            self.write(service, false);
+        }
+        self.delete_leftovers(|object| kind(object) != "NetworkPolicy");
+        let updated =
+            self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new && !write.is_transitional);
+        let workloads = Vec::from_iter(updated.map(|write| write.object.clone()));
+        let until_gone =
+            self.plan.writes().any(|write| write.is_transitional && kind(&write.object) == "NetworkPolicy");
+        self.plan.steps.extend((!workloads.is_empty()).then_some(Step::Drain { workloads, until_gone }));
+        for policy in self.of_kind("NetworkPolicy") {
+            self.write(&policy, false);
+        }
+        self.delete_leftovers(|_| true);
+    }
+}
+
+impl Plan {
+    pub(crate) fn of(wanted: &Wanted, live: Live, mode: Mode, ca: Ca) -> Plan {
+        let is_touched = |object: &&Value| object::owner(object).is_none_or(|owner| !wanted.untouched.contains(&owner));
+        let complete = |object: &Value| {
+            if kind(object) == "Ingress" { hosts::secured(object, ca, live.cluster) } else { object.clone() }
+        };
+        let objects = wanted.contents.objects.iter().filter(is_touched).map(complete).collect();
+        let mut planner = Planner {
+            wanted,
+            live,
+            mode,
+            objects,
+            leftovers: leftovers(wanted, live),
+            unreported: BTreeSet::new(),
+            plan: Plan::default(),
+        };
+        planner.stop_failed_jobs();
+        planner.add_prerequisites();
+        planner.update_workloads();
+        planner.switch_entrances();
+        planner.plan.steps.push(Step::Commit);
+        planner.remove_remains();
+        let mut seen = BTreeSet::new();
+        planner.plan.obstacles.retain(|obstacle| seen.insert(obstacle.clone()));
+        planner.plan
+    }
+
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &Write> {
+        self.steps.iter().filter_map(|step| if let Step::Write(write) = step { Some(write) } else { None })
+    }
+
+    pub(crate) fn deletions(&self) -> impl Iterator<Item = &Value> {
+        self.steps.iter().filter_map(|step| if let Step::Delete(object) = step { Some(object) } else { None })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.writes().next().is_none() && self.deletions().next().is_none()
+    }
+
+    /// For `--dry-run`.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for step in &self.steps {
+            match step {
+                Step::Write(write) if !write.is_transitional => {
+                    lines.push(format!(
+                        "{} {}",
+                        if write.is_new { "Create" } else { "Update" },
+                        subject(&write.object)
+                    ));
+                    let is_digest = |line: &&String| {
+                        line.starts_with("spec.template.metadata.annotations.") && line.ends_with(" changes")
+                    };
+                    lines.extend(write.lines.iter().filter(|line| !is_digest(line)).map(|line| format!("    {line}")));
+                }
+                Step::Delete(object) => lines.push(format!("Delete {}", subject(object))),
+                Step::Copy(volume, _) => {
+                    lines.push(format!("Fill {CLAIM} {}/{}, if it is empty", volume.namespace, volume.claim))
+                }
+                _ => {}
+            }
+        }
+        lines
+    }
+}

@@ -1,0 +1,6 @@
+//! Deploys projects to a model of a cluster, which performs the plans without any I/O.
+
+mod cluster;
+mod generated;
+mod scenarios;
+mod world;

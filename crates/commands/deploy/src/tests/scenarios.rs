@@ -1,0 +1,181 @@
+//! Cases that the generator does not make.
+
+use super::world::World;
+use crate::origin::{Origin, Repository};
+use crate::release::{Action, State};
+use edits::{Entrance, Run, World as _};
+use objects::{Value, ValueExt};
+
+const WEB: &str = "web: {build: web, command: [a], expose: [80], environment: {ID: web, VALUE: 0, PORT: 80}}";
+const DB: &str = "db: {image: db, command: [a], ports: ['5432:80'], environment: {ID: db, VALUE: 0, PORT: 80}}";
+const MIGRATE: &str = "migrate: {build: web, command: [migrate], depends_on: [db]}";
+
+fn world() -> World {
+    let mut world = World::new(false);
+    world.tags.insert("db".into(), 1);
+    edits::write_image(&world.path("shop").join("web"), "1", "").unwrap();
+    world
+}
+
+/// Returns the output, after `ok` or `failed`.
+fn deploy(world: &mut World, services: &[&str], flags: &str) -> String {
+    std::fs::write(world.path("shop").join("compose.yaml"), format!("services: {{{}}}", services.join(", "))).unwrap();
+    let outcome =
+        world.deploy("shop", &Run { flags: flags.split_whitespace().map(String::from).collect(), ..Run::default() });
+    format!("{} {}", if outcome.has_succeeded { "ok" } else { "failed" }, outcome.output)
+}
+
+#[track_caller]
+fn check(world: &mut World, services: &[&str], flags: &str, expected: &str) {
+    let output = deploy(world, services, flags);
+    let (result, text) = expected.split_once(' ').unwrap_or((expected, ""));
+    assert!(output.starts_with(result) && output.contains(text), "{output}");
+}
+
+fn site(world: &mut World) -> String {
+    world.page("shop", &Entrance::Host("shop.test".into())).unwrap_or_default()
+}
+
+fn with_migration(web: &str) -> String {
+    web.replacen('{', "{depends_on: {migrate: {condition: service_completed_successfully}}, ", 1)
+}
+
+#[test]
+fn a_host_stays_with_its_service() {
+    let world = &mut world();
+    check(world, &[WEB], "--host=shop.test", "ok");
+    let admin =
+        WEB.replace("web: ", "admin: ").replace("ID: web", "ID: admin").replace("expose: [80]", "ports: ['9000:80']");
+    check(world, &[WEB, &admin], "--host=shop.test --host=www.shop.test=web", "ok");
+    assert!(site(world).starts_with("web"));
+    check(world, &[&admin], "", "failed --remove-host shop.test");
+    check(world, &[&admin], "--host=shop.test=admin --remove-host=www.shop.test", "ok");
+    assert!(site(world).starts_with("admin"));
+}
+
+#[test]
+fn files_from_another_place_deploy_the_project_but_do_not_replace_it() {
+    let world = &mut world();
+    let place = |directory: &str, remote: Option<&str>| {
+        let repository = remote.map(|remote| Repository { remote: remote.into(), ..Repository::default() });
+        Origin { directory: directory.into(), repository, ..Origin::default() }
+    };
+    world.origin = place("/shop/deploy", Some("shop"));
+    check(world, &[WEB, DB], "--host=shop.test=web", "ok");
+    let changed = WEB.replace("VALUE: 0", "VALUE: 1");
+    world.origin = place("/blog/deploy", Some("blog"));
+    check(world, &[&changed, DB], "", "failed --take-over");
+    world.origin = place("/copy/deploy", None);
+    check(world, &[WEB], "", "failed --remove-orphans");
+    check(world, &[&changed, DB], "--host=blog.test=web", "failed --take-over");
+    check(world, &[&changed, DB], "--host=shop.test", "ok");
+    world.origin = place("/ci/deploy", Some("shop"));
+    check(world, &[WEB], "", "ok Delete Deployment shop/db");
+}
+
+#[test]
+fn a_rollback_stops_a_migration_and_reports_one_that_has_run() {
+    let (world, web) = (&mut world(), with_migration(WEB));
+    check(world, &[&web, DB, MIGRATE], "--host=shop.test=web", "ok");
+    let job = world.cluster.get("Job", "shop", "migrate").unwrap();
+    assert_eq!((job.text("spec.template.spec.restartPolicy"), &job["spec"]["backoffLimit"]), ("Never", &0.into()));
+    check(world, &[&web, DB, &MIGRATE.replace("[migrate]", "[crash]")], "", "failed migrate had already started");
+    assert_eq!(world.cluster.get("Job", "shop", "migrate"), None);
+    let changed = MIGRATE.replace("[migrate]", "[migrate, 2]");
+    check(world, &[&web.replace("[a]", "[crash]"), DB, &changed], "", "failed migrate has already run");
+    assert_eq!((world.cluster.job_runs.len(), site(world).as_str()), (3, "web 1 a 0 |"));
+    // A new volume needs the migration again.
+    check(world, &[&web, DB, &changed], "", "ok No changes.");
+    check(world, &[&web, &DB.replacen('{', "{volumes: ['new:/data'], ", 1), &changed], "", "ok Create Job");
+}
+
+#[test]
+fn a_database_is_rolled_back_only_if_its_new_version_has_not_run() {
+    let world = &mut world();
+    check(world, &[DB], "", "ok");
+    check(world, &[&DB.replacen('{', "{entrypoint: [/missing], ", 1)], "", "failed release 1 runs again");
+    check(world, &[&DB.replace("[a]", "[crash]")], "", "failed apart from db");
+    let states = Vec::from_iter(world.history("shop").0.iter().map(|release| (release.action, release.state)));
+    assert_eq!(states[2..], [(Action::Deploy, State::RolledBack), (Action::Mixed(1), State::Succeeded)]);
+    assert_eq!(crate::app::releases::target(&world.history("shop"), None).unwrap().number, 1);
+}
+
+#[test]
+fn a_dependent_is_not_updated_while_its_dependency_crashes() {
+    let (world, web) = (&mut world(), WEB.replacen('{', "{depends_on: [db], ", 1));
+    check(world, &[&web, DB], "--host=shop.test=web", "ok");
+    check(
+        world,
+        &[&web.replace("VALUE: 0", "VALUE: 1"), &DB.replace("[a]", "[crash]")],
+        "--no-rollback",
+        "failed db is not ready",
+    );
+    assert_eq!(site(world), "web 1 a 0 |");
+}
+
+#[test]
+fn variables_and_health_paths_outlast_a_deploy_and_named_services_change_alone() {
+    let world = &mut world();
+    check(world, &[WEB, DB], "--host=shop.test=web --env=VALUE=stored --health-path=/up", "ok");
+    check(world, &[WEB, DB], "", "ok No changes.");
+    assert_eq!(site(world), "web 1 a stored |");
+    let probe = &world.cluster.get("Deployment", "shop", "web").unwrap()["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
+    assert_eq!([probe.text("httpGet.path"), probe["httpGet"]["httpHeaders"][0].text("value")], ["/up", "shop.test"]);
+    check(world, &[WEB, DB], "--env=cache:A=1", "failed no service would get it");
+    let output = deploy(world, &[&WEB.replace("[a]", "[b]"), &DB.replace("[a]", "[b]")], "db");
+    assert!(output.contains("Update Deployment shop/db") && !output.contains("web"), "{output}");
+    assert!(world.history("shop").intended().unwrap().contents.workload("web").is_some());
+}
+
+/// As Balsa 0.5 has left the project: without releases, digests or claims for a stock image.
+fn make_older(world: &mut World) {
+    let model = compose::Model::read_with(&world.path("shop"), Default::default()).unwrap();
+    let release = compose::release::translate(
+        &mut model.clone(),
+        &[],
+        &Default::default(),
+        &Default::default(),
+        &Default::default(),
+    );
+    world.cluster.images.insert("db".into(), "1".into());
+    for mut object in release.unwrap().translation.entries.into_iter().filter_map(|entry| entry.object) {
+        object.object("metadata.annotations").insert(crate::object::PROJECT.into(), "shop".into());
+        world.cluster.put(object);
+    }
+    world.cluster.settle();
+    let pod = world.cluster.objects.values_mut().find(|object| object["kind"] == "Pod").unwrap();
+    pod["status"]["containerStatuses"][0]["imageID"] = Value::from(format!("db@{}", oci::Digest::of(b"1")));
+}
+
+#[test]
+fn a_project_from_before_releases_keeps_its_pods_and_their_data() {
+    let world = &mut world();
+    deploy(world, &[DB], "--dry-run");
+    make_older(world);
+    let pods = |world: &World| Vec::from_iter(world.cluster.all("Pod", "shop").cloned());
+    let before = pods(world);
+    check(world, &[DB], "", "ok");
+    assert_eq!((pods(world), world.history("shop").0[0].action), (before, Action::Adopted));
+    let changed = DB.replace("VALUE: 0", "VALUE: 1");
+    check(world, &[&changed], "", "failed its data in /data");
+    check(world, &[&changed], "--erase-data", "ok Create PersistentVolumeClaim shop/db-data");
+}
+
+#[test]
+fn a_port_or_a_host_of_another_project_is_rejected_before_any_write() {
+    let world = &mut world();
+    check(world, &[WEB, DB], "--host=shop.test=web", "ok");
+    edits::write_image(&world.path("blog").join("web"), "1", "").unwrap();
+    for (ports, flag, expected) in [
+        ("80", "", "the ingress proxy"),
+        ("5432", "", "Service shop/db-published"),
+        ("81", "--host=shop.test", "belongs to Ingress shop/"),
+    ] {
+        let web = WEB.replace("expose: [80]", &format!("ports: ['{ports}:80']"));
+        std::fs::write(world.path("blog").join("compose.yaml"), format!("services: {{{web}}}")).unwrap();
+        let output = world
+            .deploy("blog", &Run { flags: flag.split_whitespace().map(String::from).collect(), ..Run::default() })
+            .output;
+        assert!(output.contains(expected) && world.objects("blog").is_empty(), "{output}");
+    }
+}
