@@ -14,8 +14,10 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
     | (package(runtime) & test(/_keeps_the_contract$/)) \
     | (package(xtask) & test(/^(demo|guide)::/))";
 
-/// Only `cargo xtask soak` runs these. They draw new seeds, so they can fail on unchanged code.
-const SOAK: &str = "test(/(^|::)fresh_seeds_/)";
+/// Only `cargo xtask soak` runs these. The first draw new seeds, so they can fail on unchanged code. The long tier has no
+/// time for the others.
+const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(oddity) & test(/^growth::all_fields/)) \
+    | (package(sim) & test(/^planted_faults/)) | (package(tests) & test(/^chaos::a_hostile_tenant/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
@@ -23,13 +25,11 @@ const LONG: &[(&str, &str)] = &[
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
-    ("sim", "planted_faults"),
     ("sim", "statuses_reach_masters"),
     ("sim", "the_fixed_seeds"),
     ("xtask", "demo::"),
     ("xtask", "guide::"),
     ("tests", "accidents::"),
-    ("tests", "chaos::a_hostile_tenant"),
     ("tests", "chaos::accidents"),
     ("tests", "chaos::a_run_that_is_interrupted"),
     ("tests", "chaos::an_interrupted_run"),
@@ -48,6 +48,8 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "grpc::the_python_example"),
     ("tests", "hosts::"),
     ("tests", "images::deploy"),
+    ("tests", "images::docker"),
+    ("tests", "images::edits::a_sample"),
     ("tests", "images::masters"),
     ("tests", "kills::"),
     ("tests", "lifecycle::a_cluster_is_filled"),
@@ -107,7 +109,12 @@ pub(crate) fn clusters() -> Stage {
 }
 
 pub(crate) fn long() -> Stage {
-    Stage { name: "the long tier", takes: "about 49 min", profile: "long", filterset: Some(all_long()) }
+    Stage {
+        name: "the long tier",
+        takes: "about 49 min",
+        profile: "long",
+        filterset: Some(format!("({}) - ({SOAK})", all_long())),
+    }
 }
 
 /// Every test, for a filter or a soak.
