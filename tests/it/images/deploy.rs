@@ -1,11 +1,11 @@
 //! A project is deployed, changed and broken while a client uses it.
 
-use super::run;
-use crate::cluster::Cluster;
+use super::{address, page, reconfigure, run};
+use crate::cluster::{Cluster, binary};
 use crate::group::text;
-use crate::workloads::cluster;
+use crate::workloads::{PATIENCE, cluster};
 use serde_json::Value;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,18 +15,50 @@ const CRASH: &str = "{restart: always, command: [/busybox, sh, -c, 'echo no luck
 
 struct Project<'a> {
     cluster: &'a Cluster,
+    program: PathBuf,
     dir: PathBuf,
+    builder: [(&'static str, String); 3],
 }
 
-impl Project<'_> {
+impl<'a> Project<'a> {
+    fn new(cluster: &'a Cluster, dir: &Path) -> Project<'a> {
+        testkit::write_site(&dir.join("shop"), "one").unwrap();
+        Project {
+            cluster,
+            program: binary(),
+            dir: dir.join("shop"),
+            builder: testkit::builder_environment(dir).unwrap(),
+        }
+    }
+
     /// Returns all output.
     #[track_caller]
-    fn deploy(&self, services: &[&str], flags: &[&str], code: i32) -> String {
-        std::fs::write(self.dir.join("compose.yaml"), format!("services: {{{}}}", services.join(", "))).unwrap();
-        let output = self.cluster.run(&[&["deploy", self.dir.to_str().unwrap(), "-n", "default"], flags].concat());
+    fn balsa(&self, line: &str, code: i32) -> String {
+        let mut command = Command::new(&self.program);
+        command
+            .args(line.split_whitespace())
+            .current_dir(&self.dir)
+            .env("KUBECONFIG", self.cluster.dir.join("kubeconfig"))
+            .envs(self.builder.clone());
+        let output = command.output().unwrap();
         let printed = text(&output.stderr) + &text(&output.stdout);
-        assert_eq!(output.status.code(), Some(code), "{printed}");
+        assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
         printed
+    }
+
+    #[track_caller]
+    fn deploy(&self, services: &[&str], flags: &str, code: i32) -> String {
+        std::fs::write(self.dir.join("compose.yaml"), format!("services: {{{}}}", services.join(", "))).unwrap();
+        self.balsa(&format!("deploy -n default {flags}"), code)
+    }
+
+    fn add_to_dockerfile(&self, lines: &str) {
+        let file = self.dir.join("Dockerfile");
+        std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + lines).unwrap();
+    }
+
+    fn page(&self) -> Option<String> {
+        page(&address(self.cluster, "worker-1"), 80, "shop.test")
     }
 
     fn versions(&self) -> Vec<Value> {
@@ -40,44 +72,79 @@ impl Project<'_> {
         self.cluster.ok(&["exec", "deployment/store", "--", "/busybox", "sh", "-c", script])
     }
 
+    fn history(&self) -> Vec<String> {
+        let list: Value = self.cluster.json(&["app", "history", "-n", "default"]);
+        list["releases"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|one| format!("{}: {}", one["change"].as_str().unwrap(), one["state"].as_str().unwrap()))
+            .collect()
+    }
+
     fn some_runs_change_nothing(&self) {
         let before = self.versions();
-        assert!(self.deploy(&[WEB, STORE], &[], 0).ends_with("No changes.\nhttp://shop.test\n"));
+        assert!(self.deploy(&[WEB, STORE], "", 0).ends_with("No changes.\nhttp://shop.test\n"));
         testkit::write_site(&self.dir, "two").unwrap();
-        let planned = self.deploy(&[WEB], &["--dry-run"], 0);
+        let planned = self.deploy(&[WEB], "--dry-run", 0);
         assert!(
             planned.contains("containers[0].image: ") && planned.contains("Delete Deployment default/store"),
             "{planned}"
         );
-        let unbuilt = self.deploy(&[WEB, "z: {build: {dockerfile: none}}"], &[], 1);
+        let unbuilt = self.deploy(&[WEB, "z: {build: {dockerfile: none}}"], "", 1);
         assert!(unbuilt.contains("nothing was changed: cannot build z"), "{unbuilt}");
+        self.cluster.kubectl(&["-n", "shop", "create", "ingress", "taken", "--rule=taken.test/*=shop:8080"], "");
+        self.cluster
+            .kubectl(&["-n", "shop", "wait", "ingress/taken", "--for=jsonpath={.status.loadBalancer.ingress}"], "");
+        assert!(
+            self.deploy(&[WEB, STORE], "--host taken.test", 1).contains("taken.test belongs to Ingress shop/taken")
+        );
+        self.the_rules_of_the_namespace_are_checked();
         assert_eq!(self.versions(), before);
+    }
+
+    fn the_rules_of_the_namespace_are_checked(&self) {
+        let kubectl = |line: &str| self.cluster.kubectl(&Vec::from_iter(line.split(' ')), "");
+        kubectl("label namespace default pod-security.kubernetes.io/enforce=baseline");
+        let rejected = self.deploy(&[WEB, &STORE.replacen('{', "{privileged: true, ", 1)], "", 1);
+        assert!(rejected.contains("nothing was changed") && rejected.contains("privileged"), "{rejected}");
+        // The new pod of `web` starts before the old one stops.
+        kubectl("create quota pods --hard pods=2");
+        let rejected = self.deploy(&[WEB, STORE], "", 1);
+        assert!(rejected.contains("nothing was changed") && rejected.contains("quota"), "{rejected}");
+        kubectl("delete quota pods");
     }
 
     fn a_broken_version_is_explained_and_rolled_back(&self) {
         let broken = [WEB, STORE].map(|service| service.replacen('{', CRASH, 1));
-        let printed = self.deploy(&[&broken[0], &broken[1]], &["--timeout", "8"], 1);
-        for expected in ["web exited with 3", "  no luck", "is still serving", "was stopped first"] {
+        let printed = self.deploy(&[&broken[0], &broken[1]], "--timeout 8", 1);
+        for expected in ["web exited with 3", "  no luck", "was rolled back", "apart from store"] {
             assert!(printed.contains(expected), "{expected}: {printed}");
         }
-        let undo = printed.lines().find(|line| line.contains("undo deployment/store")).unwrap();
-        self.cluster.kubectl(&Vec::from_iter(undo.split_whitespace().skip(1)), "");
-        self.cluster.kubectl(&["rollout", "status", "deployment/store", "--timeout=60s"], "");
+        self.balsa("app rollback -n default", 0);
         assert_eq!(self.in_store("/busybox cat /data/file"), "kept\n");
     }
 
     fn change(&self) {
         self.in_store("echo kept > /data/file");
         self.some_runs_change_nothing();
-        let taken = ["-n", "shop", "create", "ingress", "taken", "--rule=taken.test/*=shop:8080"];
-        self.cluster.kubectl(&taken, "");
-        let updated = self.deploy(&[WEB, STORE], &[], 0);
-        assert!(updated.contains("KiB sent") && !updated.contains("MiB sent"), "{updated}");
-        assert!(self.deploy(&[WEB, STORE], &["--host", "taken.test"], 1).contains("taken.test is not served"));
+        self.cluster.kubectl(&["set", "env", "deployment/store", "BY_HAND=kept"], "");
+        self.deploy(&[WEB, STORE], "--dry-run", 0);
+        // One of two commands waits for the other, and then finds nothing to do.
+        let printed = std::thread::scope(|scope| {
+            [(); 2].map(|()| scope.spawn(|| self.balsa("deploy -n default", 0))).map(|one| one.join().unwrap()).concat()
+        });
+        assert!(
+            printed.contains("KiB sent")
+                && !printed.contains("MiB sent")
+                && printed.matches("No changes.").count() == 1,
+            "{printed}"
+        );
+        assert_eq!(self.in_store("echo $BY_HAND"), "kept\n");
         self.a_broken_version_is_explained_and_rolled_back();
-        assert!(self.deploy(&[WEB], &[], 0).contains("Deleted Deployment default/store; its data stays in data"));
+        assert!(self.deploy(&[WEB], "", 0).contains("Deleted Deployment default/store; its data stays in data"));
         assert_eq!(self.cluster.object("service", "store"), Value::Null);
-        self.deploy(&[WEB, STORE], &["--platform", "linux/arm64,linux/amd64"], 0);
+        self.deploy(&[WEB, STORE], "--platform linux/arm64,linux/amd64", 0);
         assert_eq!(self.in_store("/busybox cat /data/file"), "kept\n");
     }
 }
@@ -86,25 +153,96 @@ impl Project<'_> {
 fn updates_and_broken_versions_fail_no_request() {
     let Some(cluster) = &cluster("updates_and_broken_versions_fail_no_request", 1, 2) else { return };
     let dir = tempfile::tempdir().unwrap();
-    testkit::builder_environment(dir.path())
-        .unwrap()
-        .iter()
-        .for_each(|(name, value)| cluster.set_variable(name, value));
-    let project = Project { cluster, dir: dir.path().join("shop") };
-    testkit::write_site(&project.dir, "one").unwrap();
-    let curl = |url: &str| run(Command::new("curl").args(["-fsS", "-m", "10", "-H", "Host: shop.test", url]));
-    let alone = cluster.ok(&["deploy", project.dir.to_str().unwrap()]);
-    assert_eq!(curl(alone.lines().last().unwrap()).unwrap(), "one");
+    let project = Project::new(cluster, dir.path());
+    let alone = project.balsa("deploy", 0);
+    assert_eq!(run(Command::new("curl").args(["-fsS", "-m", "10", alone.lines().last().unwrap()])).unwrap(), "one");
 
-    assert!(project.deploy(&[WEB, STORE], &["--host", "shop.test"], 0).contains("The cluster has no CA"));
-    let address = cluster.object("ingress", "shop.test")["status"]["loadBalancer"]["ingress"][0]["ip"].take();
+    assert!(project.deploy(&[WEB, STORE], "--host shop.test", 0).contains("The cluster has no CA"));
     let mut pages = Vec::new();
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| project.change());
         while !changes.is_finished() {
-            pages.push(curl(address.as_str().unwrap()).unwrap());
+            pages.push(project.page().unwrap());
             std::thread::sleep(Duration::from_millis(20));
         }
     });
     assert_eq!([&pages[0], &pages[pages.len() - 1]], ["one", "two"]);
+}
+
+fn the_dockerfile_means_what_it_does_to_docker(project: &Project) {
+    project.add_to_dockerfile("SHELL [\"/busybox\", \"sh\", \"-o\", \"pipefail\", \"-c\"]\nARG START\n");
+    project.add_to_dockerfile("RUN --mount=type=bind,source=page,target=/page /busybox cat /page | /busybox sed s/^/$START/ >/www/index.html\n");
+    for text in ["two", "six"] {
+        std::fs::write(project.dir.join("page"), text).unwrap();
+        project.deploy(&[WEB], "--host shop.test --build-arg START=page-", 0);
+        assert_eq!(project.page(), Some(format!("page-{text}")));
+    }
+    for (line, expected) in [
+        (
+            "SHELL [\"/busybox\", \"sh\", \"-o\", \"pipefail\", \"-c\"]\nRUN /busybox false | /busybox true\n",
+            "cannot build web",
+        ),
+        ("HEALTHCHECK --interval=1s CMD [\"/busybox\", \"false\"]\n", "release 2 runs again"),
+    ] {
+        testkit::write_site(&project.dir, "broken").unwrap();
+        project.add_to_dockerfile(line);
+        let printed = project.deploy(&[WEB], "--timeout 3", 1);
+        assert!(printed.contains(expected) && project.page().unwrap() == "page-six", "{printed}");
+    }
+}
+
+fn one_command_frees_a_full_share(project: &Project) {
+    let deploy = |code| {
+        testkit::write_site(&project.dir, "large").unwrap();
+        project.add_to_dockerfile("COPY assets /\n");
+        run(Command::new("sh").args(["-c", "head -c 4M /dev/urandom >assets"]).current_dir(&project.dir)).unwrap();
+        project.deploy(&[WEB], "", code)
+    };
+    (0..2).for_each(|_| _ = deploy(0));
+    let printed = deploy(1);
+    assert!(printed.contains("the releases 4, 2, 1") && printed.contains("balsa app prune --keep 1"), "{printed}");
+    project.balsa("app prune -n default --keep 1", 0);
+    deploy(0);
+    assert_eq!(project.history(), ["deploy: superseded", "deploy: current"]);
+}
+
+#[test]
+fn builds_are_current_and_old_releases_make_room() {
+    let Some(cluster) = &cluster("builds_are_current_and_old_releases_make_room", 1, 1) else { return };
+    reconfigure(cluster, "master-1", |settings| settings["limits"]["registryNamespaceSize"] = "12Mi".into());
+    let dir = tempfile::tempdir().unwrap();
+    let project = Project::new(cluster, dir.path());
+    the_dockerfile_means_what_it_does_to_docker(&project);
+    one_command_frees_a_full_share(&project);
+}
+
+#[test]
+fn a_level_5_project_keeps_its_data_and_becomes_the_first_release() {
+    let Some(old) = crate::upgrade::older_binary("a_level_5_project_keeps_its_data_and_becomes_the_first_release", 5)
+    else {
+        return;
+    };
+    let (cluster, dir) = (&Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]), tempfile::tempdir().unwrap());
+    let mut project = Project { program: old, ..Project::new(cluster, dir.path()) };
+    let stock =
+        format!("db: {{image: '{}', command: [sleep, '9999'], init: true, restart: always}}", crate::cluster::IMAGE);
+    project.deploy(&[WEB, STORE, &stock], "--host shop.test", 0);
+    project.in_store("echo kept > /data/file");
+    for member in ["master-1", "worker-1"] {
+        cluster.dev(&["kill", member]);
+        cluster.dev(&["up"]);
+    }
+    cluster.wait("feature level 6", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 6);
+    project.program = binary();
+    let stock_pods = || Vec::from_iter(cluster.running().into_iter().filter(|(name, ..)| name.starts_with("db-")));
+    let before = stock_pods();
+    project.deploy(&[&WEB.replacen('{', CRASH, 1), &stock], "--timeout 3", 1);
+    assert_eq!(project.history(), ["found running: current", "deploy: rolled back"]);
+    assert_eq!(project.page().unwrap(), "one");
+    testkit::write_site(&project.dir, "two").unwrap();
+    project.deploy(&[WEB, STORE, &stock], "", 0);
+    assert_eq!(
+        (project.page().unwrap(), project.in_store("/busybox cat /data/file"), stock_pods()),
+        ("two".into(), "kept\n".into(), before)
+    );
 }

@@ -71,6 +71,10 @@ fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout.starts_with(b"0"))
 }
 
+pub(crate) fn can_install() -> bool {
+    is_root() && exists("apt-get")
+}
+
 pub(crate) fn exists(name: &str) -> bool {
     Command::new("sh").args(["-c", &format!("command -v {name}")]).output().is_ok_and(|output| output.status.success())
 }
@@ -104,7 +108,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 28] = [
+    let table: [(Purpose, bool, &[&str]); 29] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -142,6 +146,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
         (Purpose::Test, exists("pebble"), &["pebble"]),
         (Purpose::Test, exists("buildah") && exists("skopeo") && exists("openssl"), &["buildah", "skopeo", "openssl"]),
+        (Purpose::Test, exists("docker-registry") && exists("iptables"), &["docker-registry", "iptables"]),
         (Purpose::Test, exists("faketime") && exists("jq"), &["faketime", "jq"]),
         (Purpose::Test, exists("systemd-analyze") && exists("socat"), &["systemd", "socat"]),
         (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
@@ -198,6 +203,34 @@ pub(crate) fn docker_compose() -> Result<PathBuf> {
         step("docker-compose", "a minute", &mut install).context("install micromamba, or set BALSA_DOCKER_COMPOSE")?;
     }
     Ok(program)
+}
+
+/// The directory in which Debian's Docker Engine is unpacked. Installing it would change this host's firewall.
+pub(crate) fn docker_engine() -> Result<PathBuf> {
+    const UNPACK: &str = r#"
+        rm -rf "$0.partial"; mkdir -p "$0.partial"; cd "$0.partial"
+        apt-get update -qq; apt-get download -qq -o APT::Sandbox::User=root docker.io tini
+        # From Debian 13 on, the client and its builder have packages of their own.
+        apt-get download -qq -o APT::Sandbox::User=root docker-cli docker-buildx 2>/dev/null || true
+        for package in *.deb; do dpkg -x "$package" .; rm "$package"; done
+        mv "$0.partial" "$0"
+    "#;
+    let directory = cache()?.join("docker-engine");
+    if !directory.exists() {
+        step("Docker Engine", "a minute", Command::new("sh").args(["-ec", UNPACK]).arg(&directory))?;
+    }
+    Ok(directory)
+}
+
+/// The directory with the images that the guide's project starts from, which are made from Debian's packages.
+#[cfg(test)]
+pub(crate) fn base_images() -> Result<PathBuf> {
+    let directory = cache()?.join("base-images");
+    if !directory.exists() {
+        let script = crate::root().join("crates/tools/xtask/src/guide/base_images.sh");
+        step("the guide's base images", "a minute", Command::new(script).arg(&directory))?;
+    }
+    Ok(directory)
 }
 
 /// PATH with kubectl, and for the long tier with Go and rclone. Missing programs are installed into the cache.

@@ -135,6 +135,9 @@ impl Runner {
             runner.set("PATH", setup::path_for_tests(tier != Tier::Gate || has_filter)?);
             runner.set("BALSA_DOCKER_COMPOSE", setup::docker_compose()?);
         }
+        if (matches!(tier, Tier::Long | Tier::Soak) || has_filter) && setup::can_install() {
+            runner.set("BALSA_DOCKER_ENGINE", setup::docker_engine()?);
+        }
         if tier == Tier::Soak {
             runner.set("BALSA_SOAK", "1");
         }
