@@ -46,7 +46,7 @@ impl Example {
             }
             ("text", _) => {
                 let expected = self.expected.last_mut().ok_or("a text block comes before any command")?;
-                expected.extend(lines.iter().map(|line| normalized(line)).filter(|line| !line.is_empty()));
+                expected.extend(lines.iter().map(ToString::to_string));
             }
             (_, Some(name)) => {
                 self.script +=
@@ -61,20 +61,9 @@ impl Example {
     pub(super) fn missing_line(&self, printed: &str) -> Option<&str> {
         let mut outputs = printed.split(SEPARATOR).skip(1);
         self.expected.iter().find_map(|expected| {
-            let mut lines = outputs.next().unwrap_or_default().lines().map(normalized);
-            expected.iter().map(String::as_str).find(|pattern| !lines.any(|line| matches(pattern, &line)))
+            testkit::missing_line(expected.iter().map(String::as_str), outputs.next().unwrap_or_default())
         })
     }
-}
-
-fn normalized(line: &str) -> String {
-    Vec::from_iter(line.split_whitespace()).join(" ")
-}
-
-fn matches(pattern: &str, line: &str) -> bool {
-    let Some((start, more)) = pattern.split_once("...") else { return pattern == line };
-    let Some(rest) = line.strip_prefix(start) else { return false };
-    (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|end| matches(more, end))
 }
 
 #[test]
@@ -85,7 +74,7 @@ fn each_block_must_print_its_lines_in_order() {
     assert!(example.script.ends_with("\nb\n"));
     let missing = |first: &str, second: &str| example.missing_line(&format!("{SEPARATOR}{first}\n{SEPARATOR}{second}"));
     assert_eq!(missing("NAME AGE\nother 1s\nweb-x1   5s", ""), None);
-    assert_eq!(missing("web-x1 5s\nNAME AGE", ""), Some("web-... ...s"));
-    assert_eq!(missing("NAME AGE", "web-x1 5s"), Some("web-... ...s"));
+    assert_eq!(missing("web-x1 5s\nNAME AGE", ""), Some("web-...  ...s"));
+    assert_eq!(missing("NAME AGE", "web-x1 5s"), Some("web-...  ...s"));
     assert!(Example::of(&format!("## Limits\n{guide}")).is_err());
 }

@@ -2,8 +2,10 @@
 
 pub mod faults;
 mod logs;
+mod shown;
 
 pub use logs::{copy_logs, keep_logs_on_failure};
+pub use shown::missing_line;
 use std::io::Write;
 use std::path::PathBuf;
 

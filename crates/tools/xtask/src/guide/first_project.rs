@@ -3,8 +3,8 @@
 use super::hosts::Host;
 use super::{blocks, on_hosts, runs_on};
 use crate::dev::{output, wait};
-use crate::{binary, package, root};
-use anyhow::{Context, Result, ensure};
+use crate::{binary, package, root, setup};
+use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
 use std::time::Instant;
 
@@ -21,15 +21,31 @@ const START_CA: &str = r#"
     PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config=config -dnsserver=127.0.0.1:8053 &>pebble.log &
     curl -fsS --retry 20 --retry-delay 1 --retry-all-errors --cacert cert https://10.0.0.254:15000/roots/0 >root
 "#;
-/// The guide's database, from this host's Redis.
-const LOAD_DATABASE: &str = "balsa dev image redis:7 /usr/bin/redis-server --out redis.tar
-    ctr -a /run/balsa/*/containerd.sock -n k8s.io images import redis.tar";
+/// Gives a host the guide's images, the CA's root and the site's address.
+const PREPARE: &str = r#"
+    buildah pull -q "docker-archive:$IMAGES/python.tar"
+    ctr -a /run/balsa/*/containerd.sock -n k8s.io images import "$IMAGES/postgres.tar"
+    echo "cacert = $ROOT" >.curlrc
+    echo 'connect-to = "::10.0.0.1:"' >>.curlrc
+"#;
 
 /// Follows the redirect from HTTP, and verifies the certificate.
 fn visit(switch: &Host, address: &str) -> Result<()> {
     let flags = format!("-fsSL -m 5 --cacert root --connect-to ::{address}: -w ' %{{url_effective}}'");
-    let page = switch.run(&format!("curl {flags} http://shop.example.com"))?;
-    ensure!(page == "web https://shop.example.com/", "the page is {page:?}");
+    let page = switch.run(&format!("curl {flags} http://shop.example.com/health"))?;
+    ensure!(page == "ok https://shop.example.com/health", "the page is {page:?}");
+    Ok(())
+}
+
+/// Saves each block that starts with a comment with its file's name.
+fn write_files(guide: &str, home: &Path) -> Result<()> {
+    std::fs::create_dir(home.join("shop"))?;
+    for block in guide.split("```").skip(1).step_by(2) {
+        let (_, content) = block.split_once('\n').context("a block is empty")?;
+        if let Some(name) = content.lines().next().and_then(|line| line.strip_prefix("# shop/")) {
+            std::fs::write(home.join("shop").join(name), content)?;
+        }
+    }
     Ok(())
 }
 
@@ -38,13 +54,11 @@ fn follow(blocks: &[String], hosts: &[Host], token: &str) -> Result<String> {
     for block in blocks {
         let on = block.lines().next().and_then(|line| line.strip_prefix("# On ")).context("a block names no host")?;
         for host in hosts.iter().filter(|host| runs_on(on, host)) {
-            let mut shell = host.shell("timeout 240 bash -eo pipefail -c \"$BLOCK\"");
+            let mut shell = host.shell("timeout 240 bash -eo pipefail -c \"$BLOCK\" 2>&1");
             shell
                 .envs([("BLOCK", block.as_str()), ("MASTER_TOKEN", token)])
                 .envs(testkit::builder_environment(&host.dir)?);
-            if block.contains("balsa deploy") {
-                host.run(LOAD_DATABASE)?;
-            } else {
+            if !block.contains("cd shop") {
                 shell.env("KUBECONFIG", "/var/lib/balsa/admin.kubeconfig");
             }
             printed += &output(&mut shell, "").with_context(|| format!("on {}", host.name))?;
@@ -53,10 +67,36 @@ fn follow(blocks: &[String], hosts: &[Host], token: &str) -> Result<String> {
     Ok(printed)
 }
 
+/// Runs the blocks of some sections, and compares their output with the guide's.
+fn follow_and_compare(sections: &str, hosts: &[Host]) -> Result<String> {
+    let printed = follow(&blocks(sections), hosts, "")?;
+    let shown = sections.split("```").filter_map(|part| part.strip_prefix("text\n")).flat_map(str::lines);
+    if let Some(line) = testkit::missing_line(shown, &printed) {
+        bail!("the guide shows {line:?}, but its blocks printed:\n{printed}");
+    }
+    Ok(printed)
+}
+
+/// `script` gives the command a terminal.
+fn check_terminals(host: &Host) -> Result<()> {
+    for command in ["exec", "run"] {
+        let line = format!("balsa app {command} -n shop web -- sh -c 'read -r word; tty; echo $word$word; exit 7'");
+        let mut shell =
+            host.shell("(sleep 4; echo go; sleep 4) | script -qec \"$LINE\" /dev/null || echo \"status $?\"");
+        let printed = output(shell.env("LINE", line), "")?;
+        ensure!(
+            ["/dev/pts/", "gogo", "status 7"].iter().all(|part| printed.contains(part)),
+            "{command} printed:\n{printed}"
+        );
+    }
+    Ok(())
+}
+
 fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let local_ca = format!("https://10.0.0.254:14000/dir --from-file=acmeCA={}/home/cert", switch.dir.display());
     let guide = std::fs::read_to_string(root().join("docs/guides/deploy.md"))?.replace(PUBLIC_CA, &local_ca);
     let (one_host, three_hosts) = guide.split_once("## Three hosts").context("the guide has other sections")?;
+    let (installation, project) = one_host.split_once("## Deploy").context("the guide has other sections")?;
     let [deb, _] = package::build(&binary(), dir)?;
     switch.run(START_CA)?;
     for (name, address) in HOSTS {
@@ -64,20 +104,16 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
         host.connect(switch, address)?;
         host.run(&format!("cp {} .", deb.display()))?;
     }
-    let project = hosts[0].dir.join("home/shop");
-    ["web", "api"].iter().try_for_each(|service| testkit::write_site(&project.join(service), service))?;
-    let compose =
-        guide.split("```").find_map(|part| part.strip_prefix("yaml")).context("the guide has no Compose file")?;
-    std::fs::write(project.join("compose.yaml"), compose)?;
-
-    let printed = follow(&blocks(one_host), hosts, "")?;
-    let outputs = one_host.split("```").filter_map(|part| part.strip_prefix("text\n"));
-    for shown in outputs.flat_map(|output| output.split("...\n")) {
-        ensure!(printed.contains(shown), "the guide shows {shown:?}, but its first blocks printed:\n{printed}");
-    }
+    write_files(project, &hosts[0].dir.join("home"))?;
+    let printed = follow_and_compare(installation, hosts)?;
+    let mut prepare = hosts[0].shell(PREPARE);
+    prepare.env("IMAGES", setup::base_images()?).env("ROOT", switch.dir.join("home/root"));
+    output(prepare.envs(testkit::builder_environment(&hosts[0].dir)?), "")?;
+    follow_and_compare(project, hosts)?;
+    check_terminals(&hosts[0])?;
     let token =
         printed.split_whitespace().find(|word| word.starts_with("balsa.master.")).context("no token was printed")?;
-    let again = follow(&["# On host-1\nbalsa deploy shop".into()], hosts, "")?;
+    let again = follow(&["# On host-1\ncd shop; balsa deploy 2>/dev/null".into()], hosts, "")?;
     ensure!(again == "No changes.\nhttps://shop.example.com\n", "the second run printed:\n{again}");
     std::thread::scope(|scope| {
         let growth = scope.spawn(|| follow(&blocks(three_hosts), hosts, token));
@@ -97,8 +133,7 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     drop(hosts.remove(0));
     wait("the site on another host", || visit(switch, "10.0.0.200").map(Some))?;
     eprintln!("the site returned {:.1?} after the first host was killed", killed.elapsed());
-    let through_web = "balsa exec -n shop deployment/web -- /busybox wget -qO- http://api:8080";
-    wait("the API on another host", || Ok((hosts[0].run(through_web)? == "api").then_some(())))
+    Ok(())
 }
 
 #[test]
