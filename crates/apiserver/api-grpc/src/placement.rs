@@ -14,6 +14,8 @@ use stdx::contain::{self, Unit};
 const PODS_MAX: usize = 10_000;
 /// For a caller that may plan only in its own namespace.
 const TENANT_PODS_MAX: usize = 1_000;
+/// A template is copied for each replica, so the pods together have a limit too.
+const BYTES_PER_POD: usize = 8 << 10;
 /// The kinds, other than workloads, that can change where a pod goes.
 const CONTEXT: [KindId; 11] = [
     registry::NAMESPACE,
@@ -102,6 +104,7 @@ struct Rehearsal<'a> {
     context: api::Context<'a>,
     pods: Vec<Key>,
     pods_max: usize,
+    pod_bytes: usize,
     /// Whether a mutating webhook would be called for one of the pods.
     has_webhooks: bool,
 }
@@ -146,8 +149,11 @@ impl Rehearsal<'_> {
     }
 
     fn add_pod(&mut self, pod: Value) -> Result<(), Status> {
-        if self.pods.len() == self.pods_max {
-            return Err(Status::bad_request(format!("a plan can have at most {} pods", self.pods_max)).at("objects"));
+        self.pod_bytes += pod.to_string().len();
+        let (pods_max, bytes_max) = (self.pods_max, self.pods_max * BYTES_PER_POD);
+        if self.pods.len() == pods_max || self.pod_bytes > bytes_max {
+            let why = format!("a plan can have at most {pods_max} pods, and at most {} KiB of them", bytes_max / 1_024);
+            return Err(Status::bad_request(why).at("objects"));
         }
         let kind = registry::must(registry::POD);
         self.has_webhooks = self.has_webhooks || api::predict::has_mutating_webhook(&pod, kind, &self.view());
@@ -287,8 +293,14 @@ fn rehearse(
     context: api::Context,
 ) -> Result<pb::PlanResponse, Status> {
     let (pods_max, mut warnings) = (if is_tenant { TENANT_PODS_MAX } else { PODS_MAX }, Vec::new());
-    let mut rehearsal =
-        Rehearsal { state: view.state().clone(), context, pods: Vec::new(), pods_max, has_webhooks: false };
+    let mut rehearsal = Rehearsal {
+        state: view.state().clone(),
+        context,
+        pods: Vec::new(),
+        pods_max,
+        pod_bytes: 0,
+        has_webhooks: false,
+    };
     let mut objects: Vec<_> = request
         .objects
         .iter()

@@ -51,6 +51,10 @@ async fn a_tenant_plans_its_own_workloads_with_the_quota_that_they_free() {
     assert_eq!(plan("default", job("old")).await, "1 pod");
     assert!(plan("default", job("new")).await.contains("exceeded quota"));
     assert!(plan("other", job("old")).await.contains("cannot list"));
+    let mut large = job("new");
+    large["spec"]["parallelism"] = 1_000.into();
+    large["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["x".repeat(500_000)]);
+    assert!(plan("default", large).await.contains("at most 8000 KiB"));
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"}});
     assert!(plan("default", node).await.contains("only the workloads and claims"));
 }
