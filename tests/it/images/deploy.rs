@@ -16,6 +16,7 @@ const CRASH: &str = "{restart: always, command: [/busybox, sh, -c, 'echo no luck
 struct Project<'a> {
     cluster: &'a Cluster,
     program: PathBuf,
+    kubeconfig: PathBuf,
     dir: PathBuf,
     builder: [(&'static str, String); 3],
 }
@@ -26,6 +27,7 @@ impl<'a> Project<'a> {
         Project {
             cluster,
             program: binary(),
+            kubeconfig: cluster.dir.join("kubeconfig"),
             dir: dir.join("shop"),
             builder: testkit::builder_environment(dir).unwrap(),
         }
@@ -38,7 +40,7 @@ impl<'a> Project<'a> {
         command
             .args(line.split_whitespace())
             .current_dir(&self.dir)
-            .env("KUBECONFIG", self.cluster.dir.join("kubeconfig"))
+            .env("KUBECONFIG", &self.kubeconfig)
             .envs(self.builder.clone());
         let output = command.output().unwrap();
         let printed = text(&output.stderr) + &text(&output.stdout);
@@ -149,6 +151,24 @@ impl<'a> Project<'a> {
     }
 }
 
+fn a_pod_on_a_lost_node_holds_up_no_job(project: &Project) {
+    let deploy = |seconds: u32| {
+        let job = format!(
+            "job: {{image: '{}', command: [sleep, '{seconds}'], init: true, stop_grace_period: 1s}}",
+            crate::cluster::IMAGE
+        );
+        std::fs::write(project.dir.join("compose.yaml"), format!("{{name: lost, services: {{{job}}}}}")).unwrap();
+        project.balsa("deploy -n default", 0)
+    };
+    deploy(9_998);
+    let (_, node, _) = project.cluster.running().into_iter().find(|(name, ..)| name.starts_with("job-")).unwrap();
+    project.cluster.dev(&["kill", &node]);
+    project.cluster.wait("the replacement", PATIENCE, || {
+        project.cluster.running().iter().any(|(name, other, _)| name.starts_with("job-") && *other != node)
+    });
+    assert!(deploy(9_999).contains("job is ready"));
+}
+
 #[test]
 fn updates_and_broken_versions_fail_no_request() {
     let Some(cluster) = &cluster("updates_and_broken_versions_fail_no_request", 1, 2) else { return };
@@ -167,6 +187,7 @@ fn updates_and_broken_versions_fail_no_request() {
         }
     });
     assert_eq!([&pages[0], &pages[pages.len() - 1]], ["one", "two"]);
+    a_pod_on_a_lost_node_holds_up_no_job(&project);
 }
 
 fn the_dockerfile_means_what_it_does_to_docker(project: &Project) {
@@ -206,6 +227,44 @@ fn one_command_frees_a_full_share(project: &Project) {
     assert_eq!(project.history(), ["deploy: superseded", "deploy: current"]);
 }
 
+/// The user has the role `edit` in the namespace of the kubeconfig's context, and no other right.
+fn a_tenant_deploys_to_its_own_namespace(cluster: &Cluster, dir: &Path) {
+    let kubectl = |line: &str| cluster.kubectl(&Vec::from_iter(line.split(' ')), "");
+    kubectl("create namespace team");
+    kubectl("-n team create serviceaccount ci");
+    kubectl("-n team create rolebinding ci --clusterrole edit --serviceaccount team:ci");
+    let mut settings: Value = kubectl("config view --minify --flatten -o json").parse().unwrap();
+    settings["users"][0]["user"] = serde_json::json!({"token": kubectl("-n team create token ci").trim()});
+    settings["contexts"][0]["context"]["namespace"] = "team".into();
+    let project = Project { kubeconfig: dir.join("tenant"), ..Project::new(cluster, dir) };
+    std::fs::write(&project.kubeconfig, settings.to_string()).unwrap();
+    let denied = project.deploy(&["web: {build: ., ports: ['8081:8080']}"], "", 1);
+    assert!(denied.contains("namespace default") && !denied.contains("Building"), "{denied}");
+    for page in ["one", "two"] {
+        testkit::write_site(&project.dir, page).unwrap();
+        let printed = project.balsa("deploy --host team.test=web", 0);
+        // The port is both routed and published, so the pod has it twice.
+        assert!(printed.contains("Deployment team/web") && !printed.contains("duplicate"), "{printed}");
+    }
+    assert!(project.balsa("app ps", 0).contains("http://team.test"));
+    let quoted = project.balsa("deploy --env PORT=hunter2", 0);
+    std::fs::write(project.dir.join("compose.yaml"), "services: {web: {build: ., ports: ['${PORT}']}}").unwrap();
+    assert!(!(quoted + &project.balsa("deploy", 1)).contains("hunter2"));
+}
+
+/// The migration needs a variable, and its image has `sleep`.
+fn a_variable_completes_a_failed_deploy(project: &Project) {
+    let stock = format!("image: '{}', init: true", crate::cluster::IMAGE);
+    let migrate = format!("migrate: {{{stock}, command: [sh, -c, 'test -n \"$$URL\"']}}");
+    let web = format!(
+        "web: {{{stock}, command: [sleep, '9999'], restart: always, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+    );
+    std::fs::write(project.dir.join("compose.yaml"), format!("services: {{{migrate}, {web}}}")).unwrap();
+    project.balsa("deploy", 1);
+    assert!(project.balsa("app env set migrate:URL=1", 0).contains("migrate has completed"));
+    assert_eq!(project.balsa("app run web seq 100000", 0).lines().count(), 100_000);
+}
+
 #[test]
 fn builds_are_current_and_old_releases_make_room() {
     let Some(cluster) = &cluster("builds_are_current_and_old_releases_make_room", 1, 1) else { return };
@@ -214,6 +273,9 @@ fn builds_are_current_and_old_releases_make_room() {
     let project = Project::new(cluster, dir.path());
     the_dockerfile_means_what_it_does_to_docker(&project);
     one_command_frees_a_full_share(&project);
+    assert!(project.balsa("app run -n default web /busybox echo no-sleep", 0).ends_with("no-sleep\n"));
+    a_variable_completes_a_failed_deploy(&project);
+    a_tenant_deploys_to_its_own_namespace(cluster, dir.path());
 }
 
 #[test]
@@ -236,6 +298,7 @@ fn a_level_5_project_keeps_its_data_and_becomes_the_first_release() {
     project.program = binary();
     let stock_pods = || Vec::from_iter(cluster.running().into_iter().filter(|(name, ..)| name.starts_with("db-")));
     let before = stock_pods();
+    assert!(project.balsa("app down -n default", 1).contains("db can have data"));
     project.deploy(&[&WEB.replacen('{', CRASH, 1), &stock], "--timeout 3", 1);
     assert_eq!(project.history(), ["found running: current", "deploy: rolled back"]);
     assert_eq!(project.page().unwrap(), "one");

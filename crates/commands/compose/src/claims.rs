@@ -92,6 +92,13 @@ fn recorded_origins(claim: &Value) -> Vec<Origin> {
     claim.annotation(ORIGINS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
+/// Whether `docker compose down --volumes` would delete the claim's data. A volume with a `name` of its own can be external.
+pub fn is_volume_of(claim: &Value, project: &str) -> bool {
+    let is_directory = recorded_origins(claim).iter().any(|origin| matches!(origin, Origin::Directory(_)))
+        || (claim.annotation(ORIGINS).is_none() && PersistentVolumeClaim::of(claim).name().starts_with("bind-"));
+    !is_directory && claim.annotation(DOCKER_VOLUME).is_none_or(|name| name.starts_with(&format!("{project}_")))
+}
+
 /// The claim that an earlier import gave to this mount.
 fn earlier_claim(
     origin: &Origin,

@@ -22,6 +22,7 @@ mod service;
 mod tests;
 mod words;
 
+pub use claims::is_volume_of;
 pub use fields::label;
 pub use load::variables::Variables;
 pub use load::{Located, Model, Source, is_project, read_env_file};

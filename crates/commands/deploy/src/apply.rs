@@ -15,8 +15,8 @@ use http::{Method, StatusCode};
 use inventory::volume::{Location, Volume};
 use inventory::{Inventory, resource};
 use objects::compose::{Condition, CopyCommand};
-use objects::views::Pod;
-use objects::{Value, ValueExt};
+use objects::views::{Pod, Workload};
+use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use volume_copy::{Local, Transfer};
@@ -31,6 +31,8 @@ pub(crate) const SETTLE: Duration = Duration::from_millis(500);
 const DETACHED_AFTER: Duration = Duration::from_millis(2_500);
 /// An update conflicts with a status that is written at the same time, and fails during an election.
 const WRITE_ATTEMPTS: u32 = 8;
+/// How long a pod takes to go, beyond its grace period.
+const STOP_MARGIN: Duration = Duration::from_secs(10);
 const COPY_MIN: Duration = Duration::from_secs(60);
 const LOG_LINES: u32 = 20;
 
@@ -152,12 +154,41 @@ impl Executor<'_> {
         Err(failure.context(format!("cannot write {subject}")))
     }
 
+    /// A pod on a lost node never goes. It has no data, so it must not hold up the workload that takes this name.
+    async fn remove_stateless(&self, workload: &Value) -> Result<()> {
+        let (view, started) = (Workload::of(workload), Instant::now());
+        let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": view.uid()}});
+        let response =
+            self.project.cluster.rest.send(Method::DELETE, &path(workload), JSON, options.to_string().into()).await?;
+        if !matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+            rest::document(&response)?;
+        }
+        let grace = view.spec().template().spec().termination_grace_period_seconds().unwrap_or(0);
+        let limit = Duration::from_secs(grace.try_into().unwrap_or(0)).saturating_add(STOP_MARGIN);
+        let controller = if kind(workload) == "Deployment" { "ReplicaSet" } else { kind(workload) };
+        let is_own =
+            |pod: &Value| Pod::of(pod).metadata().owner_references().iter().any(|owner| owner.kind() == controller);
+        while started.elapsed() < limit {
+            let cluster = self.read(&["Pod"]).await;
+            if cluster.knows("Pod", &self.project.namespace)
+                && !self.project.live(&cluster).pods(name(workload)).any(is_own)
+            {
+                break;
+            }
+            pause(started).await;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn delete(&self, object: &Value) -> Result<()> {
         self.lock.require().await?;
         let subject = subject(object);
-        inventory::target::remove(&self.project.cluster.rest, object)
-            .await
-            .with_context(|| format!("cannot delete {subject}"))?;
+        let removed = if is_workload(object) && !object::stops_first(object) {
+            self.remove_stateless(object).await
+        } else {
+            inventory::target::remove(&self.project.cluster.rest, object).await
+        };
+        removed.with_context(|| format!("cannot delete {subject}"))?;
         let claims =
             if is_workload(object) { Vec::from_iter(object::claims(object)).join(", ") } else { String::new() };
         println!("Deleted {subject}{}{claims}", if claims.is_empty() { "" } else { "; its data stays in " });

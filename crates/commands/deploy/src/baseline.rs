@@ -9,6 +9,7 @@ use crate::object::{self, Live, REMOVED_KINDS, has_condition, is_job, is_workloa
 use crate::plan::is_imported;
 use crate::release::{Action, Contents, History};
 use crate::render::Wanted;
+use crate::variables;
 use compose::release::{SERVICE, VERSION};
 use objects::views::{ContainerStatus, Object, Pod, Service, Workload};
 use objects::{Value, ValueExt};
@@ -110,15 +111,32 @@ fn replace(contents: &mut Contents, old: &Value, new: &Value, live: Live) {
     contents.lasting_jobs.extend(is_job(new).then(|| name(new).to_string()));
 }
 
+/// The next deploy must not return a held service to its old image or variables.
+fn keep_settings(contents: &mut Contents, held: &Value, newer: &Contents) {
+    let is_own = |service: &String| compose::label(service) == name(held);
+    contents.images.extend(newer.images.clone().into_iter().filter(|(service, _)| is_own(service)));
+    contents.variables.services.remove(name(held));
+    contents
+        .variables
+        .services
+        .extend(newer.variables.services.clone().into_iter().filter(|(service, _)| is_own(service)));
+    if variables::gets_shared(held) {
+        contents.variables.shared.clone_from(&newer.variables.shared);
+    }
+    let interpolated = newer.variables.shared.clone().into_iter().filter(|(name, _)| newer.interpolated.contains(name));
+    contents.variables.shared.extend(interpolated);
+}
+
 impl Baseline {
-    /// `contents`, with the stateful services that have moved on since.
-    pub(crate) fn of(number: Option<u32>, contents: &Contents, live: Live) -> Baseline {
+    /// `contents`, with the stateful services that have moved on since, to the release `newer`.
+    pub(crate) fn of(number: Option<u32>, contents: &Contents, newer: &Contents, live: Live) -> Baseline {
         let mut baseline = Baseline { contents: contents.clone(), number, held: Vec::new() };
         for old in contents.workloads() {
             if let Some(new) =
                 successor(old, contents, live).filter(|new| !baseline.held.iter().any(|held| held == name(new)))
             {
                 replace(&mut baseline.contents, old, new, live);
+                keep_settings(&mut baseline.contents, new, newer);
                 baseline.held.push(name(new).into());
             }
         }
@@ -169,7 +187,12 @@ impl Baseline {
     /// Before a release. `None` if a failure leaves the release as it is.
     pub(crate) fn before(history: &History, wanted: &Wanted, live: Live) -> Option<Baseline> {
         match history.succeeded().next() {
-            Some(last) => Some(Baseline::of(Some(last.number), &last.contents, live)),
+            Some(last) => Some(Baseline::of(
+                Some(last.number),
+                &last.contents,
+                &history.intended().unwrap_or(last).contents,
+                live,
+            )),
             None => Baseline::adopted(history, wanted, live),
         }
     }

@@ -148,7 +148,11 @@ impl Checker<'_> {
         for write in rolling {
             let mut pod = pod_of(&self.body(write));
             Pod::edit(&mut pod).metadata().owner_references().remove();
-            let what = "the new version, which starts before the old one stops,";
+            let mut what = "the new version, which starts before the old one stops,";
+            if kind(&write.object) == "DaemonSet" {
+                Pod::edit(&mut pod).spec().affinity().pod_anti_affinity().remove();
+                what = "one more pod";
+            }
             if self.findings.failures.is_empty() {
                 self.require_room(&[claims.clone(), vec![pod]].concat(), what).await;
             }
@@ -157,6 +161,10 @@ impl Checker<'_> {
     }
 
     fn needs_extra_room(&self, write: &Write) -> bool {
+        // The masters do not predict the pods of a DaemonSet, so one pod stands for them.
+        if kind(&write.object) == "DaemonSet" {
+            return write.is_new || write.lines.iter().any(|line| line.contains(".resources"));
+        }
         let old = self.live.counterpart(&write.object).filter(|old| kind(old) == "Deployment" && !write.is_new);
         let is_rolling = |old: &Value| {
             !object::stops_first(old)

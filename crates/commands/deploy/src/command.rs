@@ -13,7 +13,7 @@ use crate::stock::Resolver;
 use crate::transaction::{self, Change, Transaction};
 use crate::variables::{Assignment, Variables};
 use crate::{guards, hosts, nodes, warn};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
 use compose::images::Resolved;
@@ -83,7 +83,7 @@ impl Request {
         live: Live,
         allowed: crate::args::Allowed,
     ) -> Vec<String> {
-        let (plan, wanted, file) = (&change.plan, &change.wanted, self.model.file_name());
+        let (plan, wanted, file) = (&change.plan, &change.wanted, self.model.file_names());
         let source = guards::Source {
             origin: &self.origin,
             file: &file,
@@ -94,6 +94,7 @@ impl Request {
             return vec![why];
         }
         let mut obstacles = [guards::data(plan, wanted, live, allowed), guards::backends(plan, wanted)].concat();
+        obstacles.extend(guards::unfinished(wanted, history, live));
         obstacles.extend(guards::lost_variables(&source, history).filter(|_| !plan.is_empty()));
         for Assignment { name, .. } in &self.assignments {
             let is_interpolated = name.service.is_none() && self.model.used_variables().contains(&name.name);
@@ -319,6 +320,25 @@ async fn build<'a>(
     Ok((request, images))
 }
 
+async fn release(args: &Args, source: Source, names: &[String], first: &Transaction<'_>) -> Result<()> {
+    let (project, unchanged) = (first.project, "nothing was changed");
+    let (request, mut images) = build(args, source, names, first).await.context(unchanged)?;
+    if args.dry_run {
+        let change = prepare(args, &request, &mut images, first).await.context(unchanged)?;
+        print_plan(&change, first);
+        return Ok(());
+    }
+    if !first.snapshot.has_namespace(project) {
+        create_namespace(project).await?;
+    }
+    transaction::locked(project, args.rollout, async |mut transaction, lock| {
+        let change = prepare(args, &request, &mut images, &transaction).await.context(unchanged)?;
+        images.push(&transaction.history).await.context("no service was changed")?;
+        transaction.commit(lock, &change).await
+    })
+    .await
+}
+
 pub(crate) async fn deploy(args: &Args) -> Result<()> {
     let (mut path, mut names) = (args.source.clone().unwrap_or(".".into()), args.services.clone());
     // A mistake in the path is reported also while the cluster is unreachable.
@@ -342,21 +362,10 @@ pub(crate) async fn deploy(args: &Args) -> Result<()> {
     if !args.dry_run {
         nodes::wait_for_one(&project.cluster.rest).await;
     }
-    let unchanged = "nothing was changed";
-    let first = Transaction::read(&project, args.rollout, String::new()).await.context(unchanged)?;
-    let (request, mut images) = build(args, source, &names, &first).await.context(unchanged)?;
-    if args.dry_run {
-        let change = prepare(args, &request, &mut images, &first).await.context(unchanged)?;
-        print_plan(&change, &first);
-        return Ok(());
-    }
-    if !first.snapshot.has_namespace(&project) {
-        create_namespace(&project).await?;
-    }
-    transaction::locked(&project, args.rollout, async |mut transaction, lock| {
-        let change = prepare(args, &request, &mut images, &transaction).await.context(unchanged)?;
-        images.push(&transaction.history).await.context("no service was changed")?;
-        transaction.commit(lock, &change).await
-    })
-    .await
+    let first = Transaction::read(&project, args.rollout, String::new()).await.context("nothing was changed")?;
+    // An error can quote a field of the files, with a variable's value in it.
+    let mut given = Contents::default();
+    args.assignments().iter().flatten().for_each(|assignment| given.variables.set(assignment));
+    let hide = first.hider(&given);
+    release(args, source, &names, &first).await.map_err(|error| anyhow!(hide(&format!("{error:#}"))))
 }

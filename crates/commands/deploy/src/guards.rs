@@ -21,18 +21,19 @@ pub(crate) fn unkept_paths(pod: &Value, contents: &Contents, live: Live) -> BTre
     if pod.annotation(DECLARED_VOLUMES).is_none() || pods::has_finished(pod) || object::is_deleted(pod) {
         return BTreeSet::new();
     }
-    // The new image stands for the old one, unless that is known from an event.
-    let images = contents.images.iter().filter(|(service, _)| compose::label(service) == workload);
-    let declared = images.flat_map(|(_, image)| image.settings.volumes());
+    let is_inspected = spec.containers().iter().any(|container| container.image().contains('@'))
+        || pod.annotation(compose::images::IMAGE_ID).is_some();
+    let history = History::of(live).unwrap_or_default();
+    // For a pod of Balsa 0.5, the new image stands for the old one. Its events name the paths too, but only for an hour.
+    let image = if is_inspected { history.image(object::image(pod)) } else { contents.image(workload) };
+    let declared = image.into_iter().flat_map(|image| image.settings.volumes());
     let is_own = |event: &Event| event.reason() == UNKEPT_VOLUME && event.involved_object().uid() == Pod::of(pod).uid();
     let events = live.cluster.all("Event", live.namespace).map(Event::of).filter(is_own);
     let reported = events.filter_map(|event| event.message().split(' ').find(|word| word.starts_with('/')));
-    let is_inspected = spec.containers().iter().any(|container| container.image().contains('@'))
-        || pod.annotation(compose::images::IMAGE_ID).is_some();
     let mounted = BTreeSet::from_iter(
         pods::containers(spec).flat_map(|one| one.volume_mounts()).map(|mount| Path::new(mount.mount_path())),
     );
-    let paths = declared.filter(|_| !is_inspected).chain(reported).map(|path| Path::new("/").join(path));
+    let paths = declared.chain(reported).map(|path| Path::new("/").join(path));
     paths.filter(|path| !is_scratch(path) && !mounted.contains(path.as_path())).collect()
 }
 
@@ -46,6 +47,49 @@ pub(crate) fn lost_data(workload: &str, contents: &Contents, live: Live) -> Opti
     ))
 }
 
+/// Only a deploy inspects images. Until the first one, the `VOLUME` of a project from Balsa 0.5 is unknown.
+pub(crate) fn uninspected(history: &History, live: Live) -> Option<String> {
+    let mut workloads = live.own(&compose::WORKLOADS).filter(|_| history.0.is_empty());
+    let stock = workloads.find(|workload| !objects::images::is_built_in(object::image(workload)))?;
+    Some(format!(
+        "{} can have data that is in no volume of the project; run `balsa deploy` once, which checks that, or pass --erase-data",
+        name(stock)
+    ))
+}
+
+/// The replicas of a stock image get no claim for its `VOLUME`, although a single one had it.
+fn unmounted_data(workload: &str, contents: &Contents, live: Live) -> Option<String> {
+    let (old, new) = (pods::spec(live.workload(workload)?)?, pods::spec(contents.workload(workload)?)?);
+    let is_claim =
+        |name: &str| old.volumes().iter().any(|one| one.name() == name && one.persistent_volume_claim().is_set());
+    let is_declared = |path: &Path| {
+        contents.image(workload).is_some_and(|image| image.settings.volumes().any(|one| Path::new(one) == path))
+    };
+    let is_mounted = |path: &Path| {
+        pods::containers(new).flat_map(|one| one.volume_mounts()).any(|mount| Path::new(mount.mount_path()) == path)
+    };
+    let earlier = pods::containers(old).flat_map(|one| one.volume_mounts()).filter(|mount| is_claim(mount.name()));
+    let path =
+        earlier.map(|mount| Path::new(mount.mount_path())).find(|path| is_declared(path) && !is_mounted(path))?;
+    Some(format!(
+        "{workload}: it would start without its data in {}; mount a named volume there, or pass --erase-data",
+        path.display()
+    ))
+}
+
+/// A release of some services would record the others as they are, although an unfinished release has changed them.
+pub(crate) fn unfinished(wanted: &Wanted, history: &History, live: Live) -> Option<String> {
+    let (open, last) = (history.intended().filter(|release| release.is_unfinished())?, history.succeeded().next()?);
+    let has_changed =
+        |one: &&Value| last.contents.workload(name(one)).map(object::version) != Some(object::version(one));
+    let changed = live.own(&compose::WORKLOADS).filter(|one| wanted.untouched.contains(name(one))).find(has_changed)?;
+    Some(format!(
+        "release {} is not complete, and has changed {}; deploy that too, or run `balsa app rollback`",
+        open.number,
+        name(changed)
+    ))
+}
+
 /// For the services that stay in the project. Removing a service also removes its containers in Docker.
 pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -> Vec<String> {
     let replaces_pods =
@@ -55,7 +99,9 @@ pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -
     names
         .into_iter()
         .filter(|_| !allowed.erase_data)
-        .filter_map(|name| lost_data(name, &wanted.contents, live))
+        .filter_map(|name| {
+            lost_data(name, &wanted.contents, live).or_else(|| unmounted_data(name, &wanted.contents, live))
+        })
         .collect()
 }
 
@@ -116,10 +162,19 @@ pub(crate) fn other_project(
     };
     let removed = Vec::from_iter(present.iter().copied().filter(is_removed));
     let remedy = "pass --remove-orphans to delete that, or use another --namespace";
-    let of_other_file =
-        removed.iter().find_map(|one| Some((name(one), one.annotation(FILE).filter(|file| *file != source.file)?)));
+    let of_other_file = removed.iter().find_map(|one| {
+        Some((
+            name(one),
+            one.annotation(FILE)
+                .filter(|files| files.split('/').any(|file| source.file.split('/').all(|own| own != file)))?,
+        ))
+    });
     if let (Some((service, file)), false) = (of_other_file, allowed.remove_orphans) {
-        return Some(format!("{service} is from {file:?}, and {:?} lacks it; {remedy}", source.file));
+        return Some(format!(
+            "{service} was deployed with the files {}, and is not in {}; {remedy}",
+            list(file.split('/')),
+            list(source.file.split('/'))
+        ));
     }
     let place = match history.relation(source.origin) {
         Some((Relation::Same, _)) => return None,

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// On every object that this command writes: the name of its project.
 pub(crate) const PROJECT: &str = inventory::target::PROJECT;
-/// On a workload: the name of its file. All files of a directory have the same project name by default.
+/// On a workload: the names of its files, between slashes. All files of a directory have the same project name by default.
 pub(crate) const FILE: &str = "deploy.balsa.dev/file";
 /// The kinds that are deleted with their service. Claims stay, and Secrets stay while a release or a revision uses them.
 pub(crate) const REMOVED_KINDS: [&str; 6] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "NetworkPolicy"];

@@ -47,6 +47,10 @@ fn remote_of(url: &str) -> String {
 
 fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new("git");
+    // Root often deploys another user's clone. Only `status` runs programs that the clone's settings name.
+    if arguments.first() != Some(&"status") {
+        command.args(["-c", "safe.directory=*"]).env("GIT_ALLOW_PROTOCOL", "none");
+    }
     let output =
         command.arg("--no-optional-locks").args(arguments).current_dir(directory).stdin(Stdio::null()).output().ok()?;
     if output.status.success() { Some(String::from_utf8_lossy(&output.stdout).trim().into()) } else { None }
@@ -125,6 +129,15 @@ mod tests {
             assert_eq!(remote_of(url), "forge.test/team/shop");
         }
         assert_eq!(["/srv/a:b", "file:///srv/shop", "../shop", ""].map(remote_of), [""; 4]);
+    }
+
+    #[test]
+    fn the_clone_of_another_user_has_its_remote() {
+        let dir = tempfile::tempdir().unwrap();
+        git(dir.path(), &["init"]).and(git(dir.path(), &["remote", "add", "origin", "git@forge.test:shop"])).unwrap();
+        // Only root can give it away.
+        _ = std::os::unix::fs::chown(dir.path(), Some(12_345), None);
+        assert_eq!(Origin::of(dir.path()).repository.unwrap().remote, "forge.test/shop");
     }
 
     #[test]

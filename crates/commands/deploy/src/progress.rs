@@ -67,7 +67,9 @@ fn of_workload(present: &Value, needed: Condition, cluster: &Inventory) -> Progr
             >= count(status.desired_number_scheduled());
     let unready =
         worst.filter(|pod| !has_condition(pod, "Ready") && Pod::of(pod).status().phase() != PodPhase::Succeeded);
-    match (causes::of(present, cluster), unready) {
+    // A DaemonSet keeps its pod on a lost node, and does not count that.
+    let is_counted = kind(present) != "DaemonSet" || !is_available || count(status.desired_number_scheduled()) == 0;
+    match (causes::of(present, cluster), unready.filter(|_| is_counted)) {
         (Some((State::Failed, _)), Some(pod)) => Progress::Failed(cause(pod, cluster)),
         (Some((State::Failed | State::Stopped, why)), _) => Progress::Failed(why),
         (_, Some(pod)) if restarts(pod) >= RESTARTS_MAX && !object::is_running(pod) => {
@@ -154,6 +156,15 @@ mod tests {
         };
         let found = [with("new", 1), with("new", 0), with("old", 1)];
         assert!(matches!(found, [Progress::Done(None), Progress::Waiting(_), Progress::Failed(_)]), "{found:?}");
+    }
+
+    #[test]
+    fn a_global_service_does_not_wait_for_a_lost_node() {
+        let with = |available: u8| {
+            let status = json!({"desiredNumberScheduled": 1, "updatedNumberScheduled": 1, "numberReady": available, "numberAvailable": available});
+            progress(workload("DaemonSet", "new", status), &[("new", json!({"phase": "Running"}))])
+        };
+        assert!(matches!([with(1), with(0)], [Progress::Done(_), Progress::Waiting(_)]));
     }
 
     #[test]

@@ -107,6 +107,10 @@ impl Contents {
         self.workloads().find(|workload| object::name(workload) == name)
     }
 
+    pub(crate) fn image(&self, workload: &str) -> Option<&Resolved> {
+        self.images.iter().find(|(service, _)| compose::label(service) == workload).map(|(_, image)| image)
+    }
+
     /// Whether another service waits until this Job has completed.
     pub(crate) fn is_awaited(&self, name: &str) -> bool {
         let mut all = self.dependencies.values().flatten();
@@ -166,6 +170,11 @@ impl History {
         let mut all = live.own(&["Secret"]).filter(|secret| is_record(secret)).map(read).collect::<Result<Vec<_>>>()?;
         all.sort_by_key(|release| release.number);
         Ok(History(all))
+    }
+
+    /// What a release knows of an image, by its name in a pod.
+    pub(crate) fn image(&self, name: &str) -> Option<&Resolved> {
+        self.0.iter().rev().flat_map(|release| release.contents.images.values()).find(|image| image.name == name)
     }
 
     pub(crate) fn next_number(&self) -> u32 {

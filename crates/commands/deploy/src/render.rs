@@ -171,7 +171,7 @@ impl Rendered {
             self.limits.extend(entry.limits.into_iter().map(|note| (subject.clone(), note)));
             Object::edit(&mut object).metadata().annotations().insert(PROJECT, live.project);
             if object::is_workload(&object) {
-                Object::edit(&mut object).metadata().annotations().insert(FILE, input.model.file_name());
+                Object::edit(&mut object).metadata().annotations().insert(FILE, input.model.file_names());
                 self.wanted.secrets.extend(input.variables.apply(&mut object));
             }
             let list =

@@ -152,6 +152,25 @@ mod tests {
     use crate::release::State::{self, Failed, RolledBack, Succeeded};
 
     #[test]
+    fn a_release_needs_its_layers_and_its_secrets() {
+        let digest = oci::Digest::of(b"");
+        let container =
+            json!({"image": format!("balsa.internal/n/web@{digest}"), "envFrom": [{"secretRef": {"name": "env"}}]});
+        let workload = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {"spec": {"containers": [container]}}}});
+        let contents = Contents { objects: vec![workload], ..Contents::default() };
+        let why = |copies, secret: &str| {
+            let cluster = inventory::Inventory::from_iter([
+                json!({"kind": "Secret", "metadata": {"namespace": "n", "name": secret}}),
+            ]);
+            let (name, pushed) = ("balsa.internal/n/web:deployed".into(), String::new());
+            let listed = [ListedImage { name, digest, bytes: 1, pushed, copies, kept_by: None }];
+            obstacle(&contents, Live { project: "p", namespace: "n", cluster: &cluster }, &listed).unwrap_or_default()
+        };
+        let expected = ["", "no reachable master has its image of web", "its Secret env was deleted"];
+        assert_eq!([why(1, "env"), why(0, "env"), why(1, "other")], expected);
+    }
+
+    #[test]
     fn failures_do_not_push_the_working_releases_out() {
         let dropped = |states: &[State], keep| {
             let release = |(number, state): (u32, &State)| {

@@ -28,7 +28,7 @@ impl Rollback {
         now: Live,
         ca: Ca,
     ) -> Rollback {
-        let baseline = Baseline::of(Some(number), to, now);
+        let baseline = Baseline::of(Some(number), to, &failed.contents, now);
         // The annotations that a user has added since that release can restrict access.
         let hosts = [hosts::remembered(before, history), to.hosts.clone()].concat();
         let contents = Contents { hosts, ..baseline.contents.clone() };

@@ -151,10 +151,11 @@ impl<'a> Transaction<'a> {
         let rollback = Rollback::of((number, to), &change.wanted, before, self.project.live(&now.objects), now.ca);
         reject(&rollback.plan.obstacles, executor.hide)?;
         executor.run(&rollback.plan.steps).await?;
+        // Without this record, the failed release must stay open, so that `balsa app rollback` completes the return.
+        self.save_baseline(executor.lock, &rollback.baseline).await?;
         // The variables stay, so that their values are hidden in later output.
         let contents = Contents { variables: failed.contents.variables.clone(), ..Contents::default() };
         self.save(executor.lock, Release { state: State::RolledBack, contents, ..failed.clone() }).await?;
-        self.save_baseline(executor.lock, &rollback.baseline).await?;
         retention::reset_tags(executor, &change.pushed, &rollback.baseline.contents).await;
         Ok(rollback.report(failed.number))
     }

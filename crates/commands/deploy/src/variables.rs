@@ -89,7 +89,7 @@ impl Assignment {
 }
 
 /// A stock image, such as a database, must not restart for a variable of the application, or receive its keys.
-fn gets_shared(workload: &Value) -> bool {
+pub(crate) fn gets_shared(workload: &Value) -> bool {
     objects::images::is_built_in(object::image(workload))
 }
 
@@ -136,7 +136,10 @@ impl Variables {
         values.into_iter().fold(text.into(), |text, value| {
             // A command is printed as JSON, with each dollar sign doubled.
             let in_command = Value::from(value.replace('$', "$$")).to_string();
-            text.replace(in_command.trim_matches('"'), "***").replace(value, "***")
+            let in_command = in_command.trim_matches('"');
+            let in_words = Vec::from_iter(in_command.split_whitespace()).join("\",\"");
+            let forms = [in_command, &in_words, value].into_iter().filter(|form| !form.is_empty());
+            forms.fold(text, |text, form| text.replace(form, "***"))
         })
     }
 
@@ -201,6 +204,7 @@ mod tests {
     #[test]
     fn no_message_has_a_value() {
         assert_eq!(variables(&["A=pa$s\"word", "B=1"]).hide(r#"["pa$$s\"word", 1] pa$s"word"#), r#"["***", 1] ***"#);
+        assert_eq!(variables(&["A=two words"]).hide(r#"["two","words"]"#), r#"["***"]"#);
         for text in ["postgres://user:hunter2@db", "hunter2", "1=hunter2"] {
             let error = Assignment::parse(text, |_| None).err().unwrap().to_string();
             assert!(!error.contains("hunter2"), "{error}");

@@ -11,6 +11,8 @@ pub struct Settings {
     volumes: Option<BTreeMap<String, Value>>,
     healthcheck: Option<Healthcheck>,
     shell: Option<Vec<String>>,
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
 }
 
 /// The durations are in nanoseconds. Zero stands for the default.
@@ -30,6 +32,16 @@ impl Settings {
 
     pub fn volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().flatten().map(|(path, _)| path.as_str())
+    }
+
+    /// What a container runs, given its own `command` and `args`.
+    pub fn command_line(&self, command: &[String], arguments: &[String]) -> Vec<String> {
+        let [entrypoint, default] = [&self.entrypoint, &self.cmd].map(|words| words.as_deref().unwrap_or_default());
+        match (command, arguments) {
+            ([], []) => [entrypoint, default].concat(),
+            ([], _) => [entrypoint, arguments].concat(),
+            _ => [command, arguments].concat(),
+        }
     }
 
     /// The image's `HEALTHCHECK`, as the key `healthcheck` of a Compose service.
@@ -69,5 +81,14 @@ mod tests {
         let in_bash = check(json!({"Healthcheck": line, "Shell": ["bash", "-c"]})).unwrap();
         assert_eq!(in_bash["test"], json!(["CMD", "bash", "-c", "a b"]));
         assert_eq!(check(json!({"Healthcheck": {"Test": ["NONE"]}})), None);
+    }
+
+    #[test]
+    fn a_command_replaces_the_entrypoint_and_its_default_arguments() {
+        let settings: Settings = serde_json::from_value(json!({"Entrypoint": ["e"], "Cmd": ["c"]})).unwrap();
+        let (none, own) = (&[][..], &["x".to_string()][..]);
+        let lines = [(none, none), (none, own), (own, none)]
+            .map(|(command, arguments)| settings.command_line(command, arguments).join(" "));
+        assert_eq!(lines, ["e c", "e x", "x"]);
     }
 }

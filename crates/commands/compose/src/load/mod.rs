@@ -230,9 +230,11 @@ impl Model {
         Located::of(&Source { path: path.into(), environment, ..Source::default() })?.load()
     }
 
-    pub fn file_name(&self) -> String {
-        let name = self.files.first().and_then(|file| file.file_name());
-        name.map_or("Dockerfile".into(), |name| name.to_string_lossy().into())
+    /// With a slash between them, which no name has.
+    pub fn file_names(&self) -> String {
+        let names =
+            Vec::from_iter(self.files.iter().filter_map(|file| file.file_name()).map(|name| name.to_string_lossy()));
+        if names.is_empty() { "Dockerfile".into() } else { names.join("/") }
     }
 
     /// Also those whose profiles are not enabled.

@@ -102,9 +102,8 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
             let is_stopped = |one: &&Value| Workload::of(&crate::merge::applied(one)).spec().replicas() == Some(0);
             workloads.extend(live.own(&compose::WORKLOADS).filter(|one| !runs_once(one) && !is_stopped(one)));
         }
-        if let Some(why) =
-            workloads.iter().filter(|_| !args.erase_data).find_map(|one| guards::lost_data(name(one), &contents, live))
-        {
+        let lost = workloads.iter().find_map(|one| guards::lost_data(name(one), &contents, live));
+        if let (Some(why), false) = (lost.or(guards::uninspected(&transaction.history, live)), args.erase_data) {
             bail!("{why}");
         }
         let hide = transaction.hider(&contents);

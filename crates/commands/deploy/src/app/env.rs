@@ -5,7 +5,7 @@ use super::releases::restore;
 use crate::args::{Allowed, Rollout};
 use crate::baseline::Baseline;
 use crate::object::{Live, name};
-use crate::release::{Action, History};
+use crate::release::{Action, History, State};
 use crate::render::Wanted;
 use crate::transaction;
 use crate::variables::{Assignment, Name};
@@ -96,9 +96,15 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
         let (live, history) = (transaction.live(), &transaction.history);
         let running = Baseline::before(history, &Wanted::default(), live).map(|baseline| baseline.contents);
         // A release that has failed for want of a variable is tried again with it.
-        let unfinished =
-            history.intended().filter(|release| release.is_unfinished()).map(|release| release.contents.clone());
-        let mut contents = unfinished.or(running).context("the project has no release; run `balsa deploy --env`")?;
+        let unfinished = history.intended().filter(|release| release.is_unfinished());
+        if let Some(release) = unfinished.filter(|release| release.state != State::Failed) {
+            anyhow::bail!(
+                "release {} was interrupted; first deploy again, or run `balsa app rollback`",
+                release.number
+            );
+        }
+        let retried = unfinished.map(|release| release.contents.clone());
+        let mut contents = retried.or(running).context("the project has no release; run `balsa deploy --env`")?;
         for variable in set.iter().map(|one| &one.name).chain(unset) {
             if let Some((workload, _)) =
                 added_by_hand(live).find(|(workload, own)| *own == variable.name && variable.reaches(workload))
@@ -137,7 +143,11 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
         for workload in wanted.contents.objects.iter_mut().filter(|object| crate::object::is_workload(object)) {
             wanted.secrets.extend(wanted.contents.variables.apply(workload));
         }
-        let action = if wanted.contents.objects.is_empty() { Action::Down } else { Action::Variables };
+        let action = match unfinished {
+            _ if wanted.contents.objects.is_empty() => Action::Down,
+            Some(release) if release.action == Action::Deploy => Action::Deploy,
+            _ => Action::Variables,
+        };
         let origin = history.intended().and_then(|release| release.origin.clone());
         restore(
             &mut transaction,

@@ -55,7 +55,7 @@ pub struct Rollback {
 pub struct Down {
     #[command(flatten)]
     scope: Scope,
-    /// Also delete the project's volumes, with all their data.
+    /// Also delete the project's volumes, with all their data. Mounted directories and external volumes stay.
     #[arg(short, long)]
     volumes: bool,
     /// Delete a pod although it has data that is in no volume of the project.
@@ -133,7 +133,7 @@ pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
     Ok(())
 }
 
-/// Makes a release from recorded objects. No one-off service runs.
+/// Makes a release from recorded objects. One-off services run only if it repeats a deploy.
 pub(super) async fn restore(
     transaction: &mut Transaction<'_>,
     lock: &Lock<'_>,
@@ -143,8 +143,11 @@ pub(super) async fn restore(
 ) -> Result<()> {
     let live = transaction.live();
     let lasting_jobs = baseline::restorable_jobs(&wanted.contents, live);
-    let plan = Plan::of(&wanted, live, Mode::Restore { lasting_jobs: &lasting_jobs }, transaction.snapshot.ca);
-    let obstacles = guards::data(&plan, &wanted, live, allowed);
+    let lasting_jobs = &lasting_jobs;
+    let mode = if action == Action::Deploy { Mode::Deploy { lasting_jobs } } else { Mode::Restore { lasting_jobs } };
+    let plan = Plan::of(&wanted, live, mode, transaction.snapshot.ca);
+    let mut obstacles = guards::data(&plan, &wanted, live, allowed);
+    obstacles.extend(guards::uninspected(&transaction.history, live).filter(|_| !allowed.erase_data));
     let change = Change { action, origin, wanted, plan, pushed: BTreeSet::new() };
     transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
     transaction.commit(lock, &change).await
@@ -261,19 +264,23 @@ pub(super) async fn down(args: &Down) -> Result<()> {
             bail!("{why}");
         }
         drop(workloads);
-        let claims = Vec::from_iter(live.own(&[CLAIM]).cloned());
+        let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[CLAIM]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
         let contents = Contents { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
         restore(
             &mut transaction,
             lock,
             (Action::Down, origin),
             Wanted { contents, ..Wanted::default() },
-            Allowed::default(),
+            Allowed { erase_data: args.volumes || args.erase_data, ..Allowed::default() },
         )
         .await?;
         let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
         for claim in claims.iter().filter(|_| args.volumes) {
             executor.delete(claim).await?;
+        }
+        for claim in kept.iter().map(object::name) {
+            let namespace = &project.namespace;
+            eprintln!("The claim {claim} stays, because it has a directory or a shared volume; `kubectl -n {namespace} delete pvc {claim}` deletes it.");
         }
         if !args.volumes && !claims.is_empty() {
             eprintln!(

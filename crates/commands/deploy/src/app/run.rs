@@ -1,4 +1,7 @@
 //! `balsa app run`: a pod that has a service's settings, and gets none of its traffic.
+//!
+//! The container sleeps, and the command runs in it as with `exec`. The output of a container's own process passes through its
+//! log, which merges the streams and can lack the last lines. That is used only for an image without `sleep`.
 
 use super::{Scope, workload};
 use crate::apply::pause;
@@ -8,6 +11,7 @@ use crate::variables::Assignment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::output;
 use cli_support::text::printable;
+use image_build::Settings;
 use inventory::{causes, pods, resource};
 use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy, Workload};
 use objects::{Value, json};
@@ -89,6 +93,19 @@ fn pod(workload: &Value, args: &Args, streams: Streams, variables: &[Assignment]
     pod
 }
 
+/// A pod that only waits, and the command line of `pod`.
+fn sleeping(pod: &Value, image: &Settings) -> (Value, Vec<String>) {
+    let (mut idle, own) = (pod.clone(), Pod::of(pod).spec().containers().first().unwrap_or_default());
+    let [command, arguments] =
+        [own.command(), own.args()].map(|words| Vec::from_iter(words.iter().map(|word| word.replace("$$", "$"))));
+    Pod::edit(&mut idle).spec().termination_grace_period_seconds().set(1);
+    for container in Pod::edit(&mut idle).spec().containers().iter_mut().take(1) {
+        Container::edit(container).command().set(vec!["sleep".to_string(), LIFE_MAX_S.to_string()]);
+        Container::edit(container).args().remove();
+    }
+    (idle, image.command_line(&command, &arguments))
+}
+
 /// The service's NetworkPolicy, for the pod.
 fn policy(live: Live, service: &str, name: &str) -> Option<Value> {
     let spec = NetworkPolicy::of(live.get("NetworkPolicy", service)?).spec();
@@ -126,8 +143,12 @@ async fn print_log(project: &Project, pod: &Value, follow: bool) -> Result<()> {
     Ok(())
 }
 
+fn has_started(pod: &Value) -> bool {
+    object::is_running(pod) || pods::has_finished(pod)
+}
+
 async fn follow(project: &Project, pod: &Value, streams: Streams, timeout: Duration) -> Result<i32> {
-    let started = wait(project, pod, timeout, |pod| object::is_running(pod) || pods::has_finished(pod)).await?;
+    let started = wait(project, pod, timeout, has_started).await?;
     let attaches = streams.has_input && !pods::has_finished(&started);
     let printed = print_log(project, pod, !attaches).await;
     if attaches {
@@ -148,6 +169,30 @@ async fn follow(project: &Project, pod: &Value, streams: Streams, timeout: Durat
     Ok(i32::try_from(code).unwrap_or(1))
 }
 
+/// Creates a pod and its policy. `created` gets each object, also if this is cancelled later.
+async fn start(project: &Project, pod: &Value, policy: Option<&Value>, created: &mut Vec<Value>) -> Result<Value> {
+    let create = async |object: &Value| {
+        project.cluster.create(&resource(object::kind(object)).path(&project.namespace, ""), object).await
+    };
+    if let Some(policy) = policy {
+        created.push(create(policy).await?);
+    }
+    let pod = created.push_mut(create(pod).await?).clone();
+    if let [policy, _] = created.as_slice() {
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": name(&pod), "uid": Object::of(&pod).uid()});
+        project.cluster.rest.merge(&path(policy), &json!({"metadata": {"ownerReferences": [owner]}})).await?;
+    }
+    Ok(pod)
+}
+
+async fn remove(project: &Project, created: &mut Vec<Value>) -> Result<()> {
+    while let Some(object) = created.last() {
+        inventory::target::remove(&project.cluster.rest, object).await?;
+        created.pop();
+    }
+    Ok(())
+}
+
 pub(super) async fn run(args: &Args) -> Result<i32> {
     let variables = args.env.iter().map(|text| Assignment::parse(text, |name| std::env::var(name).ok()));
     let variables = variables.collect::<Result<Vec<_>>>().context("--env")?;
@@ -160,27 +205,30 @@ pub(super) async fn run(args: &Args) -> Result<i32> {
     let is_terminal = !args.no_tty && cli_support::exec::has_terminal();
     let streams = Streams { has_input: args.interactive || std::io::stdin().is_terminal(), is_terminal };
     let name = format!("{}-run-{:06x}", name(workload), cli_support::seed() >> 40);
-    let create = async |object: &Value| {
-        project.cluster.create(&resource(object::kind(object)).path(&project.namespace, ""), object).await
-    };
+    let (pod, policy) = (pod(workload, args, streams, &variables, &name), policy(live, object::name(workload), &name));
     let mut created = Vec::new();
     let work = async {
-        if let Some(policy) = policy(live, object::name(workload), &name) {
-            created.push(create(&policy).await?);
+        if let Some((idle, command)) =
+            history.image(object::image(workload)).map(|image| sleeping(&pod, &image.settings))
+        {
+            ensure!(!command.is_empty(), "the service has no command; specify one");
+            let idle = start(&project, &idle, policy.as_ref(), &mut created).await?;
+            if object::is_running(&wait(&project, &idle, args.timeout, has_started).await?) {
+                let (namespace, stdin, tty) = (project.namespace.clone(), streams.has_input, streams.is_terminal);
+                let exec = ExecStart { namespace, pod: name.clone(), command, stdin, tty, ..ExecStart::default() };
+                return cli_support::exec::run(&project.cluster.access, exec).await;
+            }
+            remove(&project, &mut created).await?;
         }
-        let pod = created.push_mut(create(&pod(workload, args, streams, &variables, &name)).await?).clone();
-        if let [policy, _] = created.as_slice() {
-            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": Object::of(&pod).uid()});
-            project.cluster.rest.merge(&path(policy), &json!({"metadata": {"ownerReferences": [owner]}})).await?;
-        }
-        follow(&project, &pod, streams, args.timeout).await
+        crate::warn(
+            "the command's output is read from its log, which can be incomplete; see docs/reference/releases.md",
+        );
+        follow(&project, &start(&project, &pod, policy.as_ref(), &mut created).await?, streams, args.timeout).await
     };
     let result = tokio::select! {
         result = work => result,
         _ = cli_support::stop_signal() => Err(anyhow!("interrupted")),
     };
-    for object in created.iter().rev() {
-        inventory::target::remove(&project.cluster.rest, object).await?;
-    }
+    remove(&project, &mut created).await?;
     result
 }

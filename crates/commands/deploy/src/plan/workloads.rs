@@ -120,15 +120,19 @@ impl Planner<'_> {
         }
     }
 
-    fn write_workload(&mut self, workload: &Value, copied: &mut BTreeSet<String>) {
-        self.stop_earlier_writers(workload);
-        let present = self.live.counterpart(workload).filter(|present| !self.is_deleted(present));
-        self.delete_leftovers(|old| is_in_the_way(old, workload));
-        for volume in &self.wanted.copies {
+    fn copy_directories(&mut self, workload: &Value, copied: &mut BTreeSet<String>, is_due: impl Fn(&str) -> bool) {
+        for volume in self.wanted.copies.iter().filter(|volume| is_due(&volume.claim)) {
             if object::claims(workload).contains(volume.claim.as_str()) && copied.insert(volume.claim.clone()) {
                 self.plan.steps.push(Step::Copy(volume.clone(), workload.clone()));
             }
         }
+    }
+
+    fn write_workload(&mut self, workload: &Value, copied: &mut BTreeSet<String>) {
+        self.stop_earlier_writers(workload);
+        let present = self.live.counterpart(workload).filter(|present| !self.is_deleted(present));
+        self.delete_leftovers(|old| is_in_the_way(old, workload));
+        self.copy_directories(workload, copied, |_| true);
         match present {
             Some(old) if is_job(old) && self.may_change(old) => self.plan.steps.push(Step::Delete(old.clone())),
             // The old pod's anti-affinity would keep the new one from its node.
@@ -172,6 +176,16 @@ impl Planner<'_> {
         if is_changed || !restarted.is_empty() {
             self.wait_for_dependencies(workload);
         }
+        if is_changed
+            && kind(workload) == "DaemonSet"
+            && !object::claims(workload).is_empty()
+            && self.live.cluster.all("Node", "").count() > 1
+        {
+            let why = "a volume is on one node, so a global service cannot use it on several; use a host path, or remove `mode: global`";
+            self.plan
+                .obstacles
+                .extend(matches!(self.mode, Mode::Deploy { .. }).then(|| format!("{}: {why}", subject(workload))));
+        }
         if is_changed {
             self.write_workload(workload, copied);
         }
@@ -183,6 +197,11 @@ impl Planner<'_> {
     pub(super) fn update_workloads(&mut self) {
         let workloads = Vec::from_iter(self.objects.iter().filter(|object| is_workload(object)).cloned());
         let (mut awaited, mut copied) = (Vec::new(), BTreeSet::new());
+        // New claims are filled first, because a failed release can be completed without its files.
+        let live = self.live;
+        for workload in &workloads {
+            self.copy_directories(workload, &mut copied, |claim| live.get(object::CLAIM, claim).is_none());
+        }
         for workload in &workloads {
             let is_changed = self.update(workload, &mut copied);
             let is_one_off = is_job(workload) && self.wanted.contents.is_awaited(name(workload));

@@ -179,3 +179,71 @@ fn a_port_or_a_host_of_another_project_is_rejected_before_any_write() {
         assert!(output.contains(expected) && world.objects("blog").is_empty(), "{output}");
     }
 }
+
+#[test]
+fn a_held_service_keeps_its_variables_in_the_next_release() {
+    let world = &mut world();
+    check(world, &[WEB, DB], "--env=db:VALUE=old", "ok");
+    check(world, &[&WEB.replace("[a]", "[crash]"), DB], "--env=db:VALUE=new", "failed apart from db");
+    check(world, &[WEB, DB], "", "ok No changes.");
+    assert!(world.page("shop", &Entrance::Port(5432)).unwrap().starts_with("db 1 a new"));
+}
+
+#[test]
+fn named_services_do_not_complete_a_failed_release() {
+    let (world, broken) = (&mut world(), WEB.replace("[a]", "[crash]"));
+    check(world, &[WEB, DB], "", "ok");
+    check(world, &[&broken, DB], "--no-rollback", "failed");
+    check(world, &[&broken, &DB.replace("[a]", "[b]")], "db", "failed has changed web");
+}
+
+#[test]
+fn the_service_of_a_second_file_needs_a_flag_to_go() {
+    let world = &mut world();
+    let second = world.path("shop").join("compose.override.yaml");
+    std::fs::write(&second, format!("services: {{{DB}}}")).unwrap();
+    check(world, &[WEB], "", "ok");
+    std::fs::remove_file(second).unwrap();
+    check(world, &[WEB], "", "failed --remove-orphans");
+}
+
+#[test]
+fn replicas_do_not_lose_the_data_of_a_stock_image_in_silence() {
+    let (world, two) = (&mut world(), DB.replacen('{', "{scale: 2, ", 1));
+    check(world, &[DB], "", "ok");
+    check(world, &[&two], "", "failed without its data in /data");
+    check(world, &[&two], "--erase-data", "ok");
+    check(world, &[&two.replace("[a]", "[b]")], "", "failed its data in /data is in no volume");
+}
+
+#[test]
+fn a_global_service_cannot_have_a_volume_on_several_nodes() {
+    let world = &mut world();
+    ["a", "b"].iter().for_each(|name| {
+        world.cluster.put(objects::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))
+    });
+    check(
+        world,
+        &[&WEB.replacen('{', "{deploy: {mode: global}, volumes: ['data:/data'], ", 1)],
+        "",
+        "failed use a host path",
+    );
+}
+
+#[test]
+fn only_the_projects_own_volumes_go_with_it() {
+    let (world, mounts) = (&mut world(), "{volumes: ['own:/a', 'shared:/b', './seed:/c', /d], ");
+    let file = format!(
+        "{{services: {{{}}}, volumes: {{own: {{}}, shared: {{external: true}}}}}}",
+        WEB.replacen('{', mounts, 1)
+    );
+    std::fs::create_dir(world.path("shop").join("seed")).unwrap();
+    std::fs::write(world.path("shop").join("compose.yaml"), file).unwrap();
+    assert!(world.deploy("shop", &Run::default()).has_succeeded);
+    let (own, kept): (Vec<_>, Vec<_>) =
+        world.cluster.all(crate::object::CLAIM, "shop").partition(|claim| compose::is_volume_of(claim, "shop"));
+    assert_eq!(
+        [own, kept].map(|claims| Vec::from_iter(claims.into_iter().map(crate::object::name))),
+        [["own", "web-d"], ["bind-seed", "shared"]]
+    );
+}

@@ -21,7 +21,7 @@ use turns::Slots;
 
 /// One namespace can have half of them.
 const TRIALS_MAX: usize = 8;
-const SETTINGS: [&str; 4] = ["ExposedPorts", "Volumes", "Healthcheck", "Shell"];
+const SETTINGS: [&str; 6] = ["ExposedPorts", "Volumes", "Healthcheck", "Shell", "Entrypoint", "Cmd"];
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Deserialize)]
