@@ -109,4 +109,12 @@ fn docker_logs_in_pushes_and_builds_for_a_deploy() {
         cluster.ok(&deploy);
         assert_eq!(served().as_deref(), Some(text));
     }
+
+    // Another builder of buildx exits with 0, and leaves the tag of the earlier image in the engine.
+    let wrapper =
+        "printf '#!/bin/sh\\n[ $1 = build ] || exec %s \"$@\"\\n' $(command -v docker) >docker; chmod +x docker";
+    engine.shell(engine.dir.path(), wrapper).unwrap();
+    cluster.set_variable("PATH", &format!("{}:{}", engine.dir.path().display(), std::env::var("PATH").unwrap()));
+    let errors = crate::group::text(&cluster.run(&deploy).stderr);
+    assert!(errors.contains("nothing was changed: cannot build site"), "{errors}");
 }

@@ -149,6 +149,10 @@ fn the_last_copy_is_not_removed(group: &Group) {
     group.wait_voters(&MASTERS);
     group.wait("the report", || group.ok(&["status"]).contains("1 have TOO FEW COPIES"));
     assert!(group.refused(&["members", "remove", "m1"]).contains("balsa.internal/default/app:first"));
+    group.configure("m4", json!({"server": join["server"], "token": join["token"], "replaces": "m1"}));
+    group.start("m4");
+    group.wait("the rejection", || group.log("m4").contains("balsa.internal/default/app:first"));
+    group.kill("m4");
     for master in &MASTERS[1..] {
         group.stop(master);
         group.configure(master, join.clone());
@@ -178,6 +182,9 @@ fn backups_have_the_layers_on_request(group: &Group, image: &Image) {
 
 fn an_incomplete_backup_replaces_no_other(group: &Group, whole: &str) {
     assert!(group.refused(&["backup", "save", whole, "--images"]).contains("specify another file"));
+    let incomplete = group.path("incomplete");
+    group.refused(&["backup", "save", incomplete.to_str().unwrap(), "--images"]);
+    assert!(incomplete.exists());
     let directory = group.path("backups");
     std::fs::create_dir(&directory).unwrap();
     group.stop("m1");

@@ -182,7 +182,9 @@ impl World for OnCluster {
                 object["kind"].as_str().unwrap(),
                 object["metadata"]["name"].as_str().unwrap()
             );
-            (subject, format!("{} {}", object["metadata"]["uid"], object["spec"]))
+            // A claim's spec changes when it is bound.
+            let spec = if object["kind"] == "PersistentVolumeClaim" { &Value::Null } else { &object["spec"] };
+            (subject, format!("{} {spec}", object["metadata"]["uid"]))
         };
         self.items(project, KINDS).into_iter().map(describe).collect()
     }
