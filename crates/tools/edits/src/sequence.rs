@@ -323,8 +323,11 @@ impl Sequence {
         let Outcome { has_succeeded, output, seen } = self.run(index, world, &run);
         let tracked = &mut self.projects[index];
         let checked = match (has_succeeded, is_broken) {
-            // Compose does not wait for a service to stay up.
-            (_, true) if setting.is_docker => Ok(()),
+            // Compose does not wait for a service to stay up, and leaves the broken version.
+            (_, true) if setting.is_docker => {
+                tracked.is_damaged = true;
+                Ok(())
+            }
             (true, true) => Err("a broken version was accepted".into()),
             (false, false) => Err("a working version was not deployed".into()),
             (true, false) => tracked.check_seen(&seen, &before).and_then(|()| tracked.check_success(world, setting)),
