@@ -115,6 +115,9 @@ impl<'a> Project<'a> {
         let rejected = self.deploy(&[WEB, STORE], "", 1);
         assert!(rejected.contains("nothing was changed") && rejected.contains("quota"), "{rejected}");
         kubectl("delete quota pods");
+        let global = "agent: {build: ., deploy: {mode: global, resources: {reservations: {cpus: '512'}}}}";
+        let rejected = self.deploy(&[WEB, STORE, global], "", 1);
+        assert!(rejected.contains("nothing was changed") && rejected.contains("would find no node"), "{rejected}");
     }
 
     fn a_broken_version_is_explained_and_rolled_back(&self) {
@@ -123,6 +126,15 @@ impl<'a> Project<'a> {
         for expected in ["web exited with 3", "  no luck", "was rolled back", "apart from store"] {
             assert!(printed.contains(expected), "{expected}: {printed}");
         }
+        self.balsa("app rollback -n default", 0);
+
+        // The quota has room for the failed release, but not for a record of the partial rollback.
+        let limit = format!("--hard=secrets={}", self.cluster.items("secrets", "").len() + 1);
+        self.cluster.kubectl(&["create", "quota", "secrets", &limit], "");
+        let printed = self.deploy(&[WEB, &broken[1]], "--timeout 3", 1);
+        assert!(printed.contains("failed too") && printed.contains("quota"), "{printed}");
+        assert_eq!(self.history().last().unwrap(), "deploy: failed");
+        self.cluster.kubectl(&["delete", "quota", "secrets"], "");
         self.balsa("app rollback -n default", 0);
         assert_eq!(self.in_store("/busybox cat /data/file"), "kept\n");
     }
