@@ -111,7 +111,7 @@ pub(crate) fn clusters() -> Stage {
 pub(crate) fn long() -> Stage {
     Stage {
         name: "the long tier",
-        takes: "about 49 min",
+        takes: "about 42 min",
         profile: "long",
         filterset: Some(format!("({}) - ({SOAK})", all_long())),
     }
