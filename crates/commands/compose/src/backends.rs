@@ -64,9 +64,8 @@ impl Backends {
             let is_free = |index: &usize| own.values().all(|taken| taken != index);
             let in_use = names_in_use(&route.service, namespace, cluster);
             let mut unused = (0..).filter(|index| !in_use.contains(&port_name(*index)));
-            let mut first_is_free = [0].into_iter().filter(|_| own.is_empty() && is_only_port(routes, route));
-            let index =
-                earlier.map(|(index, _)| index).filter(is_free).or(first_is_free.next()).or(unused.find(is_free));
+            let first = if own.is_empty() && is_only_port(routes, route) { Some(0) } else { None };
+            let index = earlier.map(|(index, _)| index).filter(is_free).or(first).or(unused.find(is_free));
             own.entry(route.port).or_insert(index.unwrap_or_default());
         }
         all

@@ -153,7 +153,9 @@ fn keep_port_names(container: &mut Value, earlier: Deployment, moved: impl Fn(i6
     let old = earlier.spec().template().spec().containers().iter().take(1).flat_map(|one| one.ports());
     for port in old.filter(|port| !names.contains(port.name())) {
         let mut kept = port.to_value();
-        if let Some(number) = port.container_port().filter(|_| port.protocol() != "UDP").and_then(&moved) {
+        if port.protocol() != "UDP"
+            && let Some(number) = port.container_port().and_then(&moved)
+        {
             ContainerPort::edit(&mut kept).container_port().set(number);
         }
         ports.push(kept);

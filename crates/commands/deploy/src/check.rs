@@ -83,7 +83,7 @@ impl Checker<'_> {
     }
 
     fn body(&self, write: &Write) -> Value {
-        write.body(self.live.counterpart(&write.object).filter(|_| !write.is_new))
+        write.body(if write.is_new { None } else { self.live.counterpart(&write.object) })
     }
 
     async fn dry_run(&mut self, write: &Write) -> Result<()> {

@@ -95,7 +95,9 @@ impl Request {
         }
         let mut obstacles = [guards::data(plan, wanted, live, allowed), guards::backends(plan, wanted)].concat();
         obstacles.extend(guards::unfinished(wanted, history, live));
-        obstacles.extend(guards::lost_variables(&source, history).filter(|_| !plan.is_empty()));
+        if !plan.is_empty() {
+            obstacles.extend(guards::lost_variables(&source, history));
+        }
         for Assignment { name, .. } in &self.assignments {
             let is_interpolated = name.service.is_none() && self.model.used_variables().contains(&name.name);
             if !is_interpolated && !wanted.contents.workloads().any(|workload| name.reaches(workload)) {
@@ -310,8 +312,9 @@ async fn build<'a>(
     let mut builds = request.model.builds(&request.options)?;
     builds.retain(|build| !build.users.is_disjoint(&request.selected));
     project.require_rights(!builds.is_empty()).await?;
-    if let Some(why) = guards::foreign(&first.history, &request.origin)
-        .filter(|_| !args.allowed.take_over && first.live().own(&compose::WORKLOADS).count() > 0)
+    if !args.allowed.take_over
+        && first.live().own(&compose::WORKLOADS).count() > 0
+        && let Some(why) = guards::foreign(&first.history, &request.origin)
     {
         bail!("{why}");
     }

@@ -49,7 +49,10 @@ pub(crate) fn lost_data(workload: &str, contents: &Contents, live: Live) -> Opti
 
 /// Only a deploy inspects images. Until the first one, the `VOLUME` of a project from Balsa 0.5 is unknown.
 pub(crate) fn uninspected(history: &History, live: Live) -> Option<String> {
-    let mut workloads = live.own(&compose::WORKLOADS).filter(|_| history.0.is_empty());
+    if !history.0.is_empty() {
+        return None;
+    }
+    let mut workloads = live.own(&compose::WORKLOADS);
     let stock = workloads.find(|workload| !objects::images::is_built_in(object::image(workload)))?;
     Some(format!(
         "{} can have data that is in no volume of the project; run `balsa deploy` once, which checks that, or pass --erase-data",
@@ -92,13 +95,15 @@ pub(crate) fn unfinished(wanted: &Wanted, history: &History, live: Live) -> Opti
 
 /// For the services that stay in the project. Removing a service also removes its containers in Docker.
 pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -> Vec<String> {
+    if allowed.erase_data {
+        return Vec::new();
+    }
     let replaces_pods =
         |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.template."));
     let written = plan.writes().filter(|write| is_workload(&write.object)).filter(replaces_pods);
     let names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
     names
         .into_iter()
-        .filter(|_| !allowed.erase_data)
         .filter_map(|name| {
             lost_data(name, &wanted.contents, live).or_else(|| unmounted_data(name, &wanted.contents, live))
         })

@@ -85,7 +85,8 @@ pub(crate) fn remembered(live: Live, history: &History) -> Vec<Remembered> {
 /// A host stays until it is removed, and moves only if the flag names a service.
 pub(crate) fn select(known: &[Remembered], changes: &Changes) -> Result<Vec<Host>> {
     let mut all = BTreeMap::new();
-    for one in known.iter().filter(|_| !changes.removes_all) {
+    let kept = if changes.removes_all { &[] } else { known };
+    for one in kept {
         let mut host: Host =
             one.written.parse().with_context(|| format!("the annotation {HOST} of the Ingress {}", one.name))?;
         host.remembered = Some(one.workload.clone()).filter(|workload| !workload.is_empty());

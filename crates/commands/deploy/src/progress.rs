@@ -69,7 +69,8 @@ fn of_workload(present: &Value, needed: Condition, cluster: &Inventory) -> Progr
         worst.filter(|pod| !has_condition(pod, "Ready") && Pod::of(pod).status().phase() != PodPhase::Succeeded);
     // A DaemonSet keeps its pod on a lost node, and does not count that.
     let is_counted = kind(present) != "DaemonSet" || !is_available || count(status.desired_number_scheduled()) == 0;
-    match (causes::of(present, cluster), unready.filter(|_| is_counted)) {
+    let unready = if is_counted { unready } else { None };
+    match (causes::of(present, cluster), unready) {
         (Some((State::Failed, _)), Some(pod)) => Progress::Failed(cause(pod, cluster)),
         (Some((State::Failed | State::Stopped, why)), _) => Progress::Failed(why),
         (_, Some(pod)) if restarts(pod) >= RESTARTS_MAX && !object::is_running(pod) => {

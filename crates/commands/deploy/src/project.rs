@@ -98,9 +98,11 @@ impl Cluster {
         let mut candidates = Vec::from_iter(self.access.namespace.clone().filter(|name| name != "default"));
         candidates.push(located.namespace.clone());
         let earlier = located.earlier_namespace();
-        for namespace in candidates.iter().filter(|_| candidates.len() > 1 || earlier.is_some()) {
-            if self.has_project(namespace, &located.name).await? {
-                return Ok(namespace.clone());
+        if candidates.len() > 1 || earlier.is_some() {
+            for namespace in &candidates {
+                if self.has_project(namespace, &located.name).await? {
+                    return Ok(namespace.clone());
+                }
             }
         }
         if let Some(earlier) = earlier

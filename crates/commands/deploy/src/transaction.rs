@@ -203,8 +203,9 @@ impl<'a> Transaction<'a> {
                 return Ok(());
             }
         }
-        let to = match Baseline::before(&self.history, &change.wanted, self.live()).filter(|_| !change.plan.is_empty())
-        {
+        let baseline =
+            if change.plan.is_empty() { None } else { Baseline::before(&self.history, &change.wanted, self.live()) };
+        let to = match baseline {
             Some(baseline) => Some((
                 self.save_baseline(executor.lock, &baseline).await.context("nothing was changed")?,
                 baseline.contents,

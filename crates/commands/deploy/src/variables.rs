@@ -146,8 +146,8 @@ impl Variables {
     /// Gives a workload these variables in place of earlier ones, and returns the Secret that it then needs.
     pub(crate) fn apply(&self, workload: &mut Value) -> Option<Value> {
         let name = object::name(workload).to_string();
-        let shared = self.shared.iter().filter(|_| gets_shared(workload));
-        let values = shared.chain(self.services.get(&name).into_iter().flatten());
+        let shared = if gets_shared(workload) { Some(&self.shared) } else { None };
+        let values = shared.into_iter().chain(self.services.get(&name)).flatten();
         let data =
             objects::Map::from_iter(values.map(|(name, value)| (name.clone(), BASE64_STANDARD.encode(value).into())));
         let (prefix, digest) = (format!("{name}{INFIX}"), short_digest(&data.clone().into()));

@@ -93,7 +93,7 @@ impl Instruction {
 
     /// The stages and images that it names.
     pub(crate) fn sources(&self) -> Vec<String> {
-        let base = self.words.first().filter(|_| self.keyword == "FROM").cloned();
+        let base = if self.keyword == "FROM" { self.words.first().cloned() } else { None };
         let mounted = self.mounts().into_iter().filter_map(|mount| match mount {
             Mounted::From(name) => Some(name),
             Mounted::Context(_) => None,

@@ -140,7 +140,7 @@ impl Editor {
         let service = project.services.get_mut(&name)?;
         let what = match self.rng.below(8) {
             0 => {
-                service.volume = volume.filter(|_| self.rng.chance(2, 3));
+                service.volume = if volume.is_some() && self.rng.chance(2, 3) { volume } else { None };
                 format!("the volume {:?}", service.volume)
             }
             1 | 2 => {

@@ -209,7 +209,10 @@ impl Project {
 
     fn dependencies(&self, service: &Service) -> Value {
         let mut all = json!({});
-        for (name, other) in self.services.iter().filter(|_| service.role == Role::Server) {
+        if service.role != Role::Server {
+            return all;
+        }
+        for (name, other) in &self.services {
             if other.role == Role::Migration {
                 all[name] = json!({"condition": "service_completed_successfully"});
             } else if service.depends_on == Some(other.id) {

@@ -120,7 +120,10 @@ impl Tracked {
 
     /// The entrances that lead to a service without data in both versions, and have a page now.
     fn stateless(&self, before: &Pages) -> Vec<Entrance> {
-        let Some(old) = self.deployed.last().filter(|_| !self.is_damaged) else { return Vec::new() };
+        if self.is_damaged {
+            return Vec::new();
+        }
+        let Some(old) = self.deployed.last() else { return Vec::new() };
         let (earlier, wanted) = (old.entrances(), self.files.entrances());
         let is_stateless = |name: &&String| {
             [old, &self.files].iter().all(|one| one.services.get(*name).is_none_or(|service| !service.has_data()))

@@ -112,10 +112,8 @@ impl Scope {
             "the project {name} is not deployed in the namespace {namespace}; run `balsa deploy`, or pass --namespace"
         );
         let is_implied = self.namespace.is_none() && self.project.is_none();
-        Ok((
-            Project { name, namespace, cluster },
-            located.filter(|_| is_implied).map(|located| Origin::of(&located.directory)),
-        ))
+        let origin = if is_implied { located.map(|located| Origin::of(&located.directory)) } else { None };
+        Ok((Project { name, namespace, cluster }, origin))
     }
 
     /// A directory of the same name must not lead to another project.

@@ -147,7 +147,9 @@ pub(super) async fn restore(
     let mode = if action == Action::Deploy { Mode::Deploy { lasting_jobs } } else { Mode::Restore { lasting_jobs } };
     let plan = Plan::of(&wanted, live, mode, transaction.snapshot.ca);
     let mut obstacles = guards::data(&plan, &wanted, live, allowed);
-    obstacles.extend(guards::uninspected(&transaction.history, live).filter(|_| !allowed.erase_data));
+    if !allowed.erase_data {
+        obstacles.extend(guards::uninspected(&transaction.history, live));
+    }
     let change = Change { action, origin, wanted, plan, pushed: BTreeSet::new() };
     transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
     transaction.commit(lock, &change).await
@@ -259,11 +261,11 @@ pub(super) async fn down(args: &Down) -> Result<()> {
         }
         let (earlier, origin) =
             history.intended().map(|last| (last.contents.clone(), last.origin.clone())).unwrap_or_default();
-        let mut workloads = live.own(&compose::WORKLOADS).filter(|_| !args.volumes && !args.erase_data);
-        if let Some(why) = workloads.find_map(|workload| guards::lost_data(name(workload), &earlier, live)) {
+        let erase_data = args.volumes || args.erase_data;
+        let lost_data = |workload| guards::lost_data(name(workload), &earlier, live);
+        if !erase_data && let Some(why) = live.own(&compose::WORKLOADS).find_map(lost_data) {
             bail!("{why}");
         }
-        drop(workloads);
         let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[CLAIM]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
         let contents = Contents { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
         restore(
@@ -271,12 +273,14 @@ pub(super) async fn down(args: &Down) -> Result<()> {
             lock,
             (Action::Down, origin),
             Wanted { contents, ..Wanted::default() },
-            Allowed { erase_data: args.volumes || args.erase_data, ..Allowed::default() },
+            Allowed { erase_data, ..Allowed::default() },
         )
         .await?;
         let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
-        for claim in claims.iter().filter(|_| args.volumes) {
-            executor.delete(claim).await?;
+        if args.volumes {
+            for claim in &claims {
+                executor.delete(claim).await?;
+            }
         }
         for claim in kept.iter().map(object::name) {
             let namespace = &project.namespace;

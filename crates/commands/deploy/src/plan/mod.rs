@@ -90,8 +90,10 @@ impl Write {
     /// `live` is the object as it is now.
     pub(crate) fn body(&self, live: Option<&Value>) -> Value {
         let mut body = merge::body(&self.object, live);
-        for (key, text) in self.inherited.iter().filter(|_| live.is_none()) {
-            Object::edit(&mut body).metadata().annotations().insert(key, text.as_str());
+        if live.is_none() {
+            for (key, text) in &self.inherited {
+                Object::edit(&mut body).metadata().annotations().insert(key, text.as_str());
+            }
         }
         body
     }

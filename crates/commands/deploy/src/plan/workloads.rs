@@ -166,7 +166,9 @@ impl Planner<'_> {
             Some(present) => object::is_deleted(present) || merge::changes(workload, present).is_some(),
             None => true,
         };
-        if let Some(present) = present.filter(|_| is_changed || matches!(self.mode, Mode::Deploy { .. })) {
+        if let Some(present) = present
+            && (is_changed || matches!(self.mode, Mode::Deploy { .. }))
+        {
             self.may_change(present);
             self.check_not_stopped(present);
         }

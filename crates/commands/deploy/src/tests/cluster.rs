@@ -210,7 +210,9 @@ impl Cluster {
         let current = self.pods_of(workload).into_iter().find(|pod| Cluster::is_current(pod, workload));
         let (is_available, is_complete) =
             current.as_ref().map_or((false, false), |pod| (is_ready(pod), pods::has_finished(pod)));
-        old.iter().filter(|_| is_available).for_each(|pod| self.remove(pod));
+        if is_available {
+            old.iter().for_each(|pod| self.remove(pod));
+        }
         let conditions =
             Vec::from_iter((is_job(workload) && is_complete).then(|| json!({"type": "Complete", "status": "True"})));
         self.objects.get_mut(&subject(workload)).unwrap()["status"] = json!({"availableReplicas": i64::from(is_available), "succeeded": conditions.len(), "conditions": conditions});
@@ -225,7 +227,9 @@ impl Cluster {
         for (key, object) in self.objects.iter_mut().filter(|(_, object)| object::is_entrance(object)) {
             let is_free = |port: &i64| *port != 22 && self.holders.get(port).is_none_or(|holder| holder == key);
             let has_address = self.has_pool || ports(object).iter().all(is_free);
-            self.holders.extend(ports(object).into_iter().filter(|_| has_address).map(|port| (port, key.clone())));
+            if has_address {
+                self.holders.extend(ports(object).into_iter().map(|port| (port, key.clone())));
+            }
             object.set("status.loadBalancer.ingress", Vec::from_iter(has_address.then(|| json!({"ip": "192.0.2.1"}))));
         }
     }

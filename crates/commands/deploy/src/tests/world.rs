@@ -221,9 +221,8 @@ impl World {
         if let Err(why) = self.perform(command, &steps[..commit.min(end)]) {
             self.save(project, number, Action::Deploy, State::Failed, &contents);
             command.outcome.output += &format!("\n{why}");
-            let Some((number, contents)) = baseline.filter(|_| !command.has("--no-rollback")) else {
-                bail!("it stays")
-            };
+            ensure!(!command.has("--no-rollback"), "it stays");
+            let Some((number, contents)) = baseline else { bail!("it stays") };
             return self.roll_back(command, &change, (number, &contents), (live, &history));
         }
         ensure!(end > commit, "killed");
