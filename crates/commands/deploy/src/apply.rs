@@ -12,14 +12,13 @@ use cli_support::text::printable;
 use cli_support::{eprintln, println};
 use compose::release::{STEADY_SECONDS, VERSION};
 use http::{Method, StatusCode};
-use inventory::volume::{Location, Volume};
+use inventory::volume::Volume;
 use inventory::{Inventory, resource};
-use objects::compose::{Condition, CopyCommand};
+use objects::compose::Condition;
 use objects::views::{Pod, Workload};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use volume_copy::{Local, Transfer};
 
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +32,6 @@ const DETACHED_AFTER: Duration = Duration::from_millis(2_500);
 const WRITE_ATTEMPTS: u32 = 8;
 /// How long a pod takes to go, beyond its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(10);
-const COPY_MIN: Duration = Duration::from_secs(60);
 const LOG_LINES: u32 = 20;
 
 pub(crate) struct Executor<'a> {
@@ -195,23 +193,8 @@ impl Executor<'_> {
         Ok(())
     }
 
-    async fn copy(&self, Volume { namespace, claim, location }: &Volume, workload: &Value) -> Result<()> {
-        let Location::Directory { written, path, .. } = location else { return Ok(()) };
-        let (access, timeout) = (&self.project.cluster.access, self.timeout.max(COPY_MIN));
-        let transfer = Transfer {
-            access,
-            namespace,
-            claim,
-            command: CopyCommand::Write,
-            may_be_in_use: false,
-            timeout,
-            workload: Some(workload),
-        };
-        let copied = transfer.run(Local::source(path)?, std::future::pending::<()>()).await;
-        if copied.with_context(|| format!("cannot copy {written}"))?.is_none() {
-            eprintln!("The claim {claim} has data, so {written} was not copied.");
-        }
-        Ok(())
+    async fn copy(&self, volume: &Volume, workload: &Value) -> Result<()> {
+        volume_copy::fill_claim(&self.project.cluster.access, volume, workload, self.timeout).await
     }
 
     async fn last_lines(&self, pod: &Value) -> Option<String> {

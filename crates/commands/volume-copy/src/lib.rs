@@ -11,6 +11,7 @@ use cli_support::eprintln;
 use cli_support::progress::Progress;
 use cli_support::text::printable;
 use client::Access;
+use inventory::volume::{Location, Volume};
 use objects::Value;
 use objects::compose::CopyCommand;
 use placeholder::Placeholder;
@@ -21,6 +22,8 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+
+const MOUNT_MIN: Duration = Duration::from_secs(60);
 
 #[derive(clap::Subcommand)]
 pub enum Verb {
@@ -134,6 +137,27 @@ impl Local {
             Local::Standard => pass_on(input, io::stdout()),
         }
     }
+}
+
+/// Copies a directory of a Compose project into its claim, unless that has data. `workload` is about to use the claim.
+pub async fn fill_claim(access: &Access, volume: &Volume, workload: &Value, timeout: Duration) -> Result<()> {
+    let Volume { namespace, claim, location: Location::Directory { written, path, .. } } = volume else {
+        return Ok(());
+    };
+    let transfer = Transfer {
+        access,
+        namespace,
+        claim,
+        command: CopyCommand::Write,
+        may_be_in_use: false,
+        timeout: timeout.max(MOUNT_MIN),
+        workload: Some(workload),
+    };
+    let copied = transfer.run(Local::source(path)?, std::future::pending::<()>()).await;
+    if copied.with_context(|| format!("cannot copy {written}"))?.is_none() {
+        eprintln!("The claim {claim} has data, so {written} was not copied.");
+    }
+    Ok(())
 }
 
 impl Transfer<'_> {

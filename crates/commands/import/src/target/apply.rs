@@ -4,7 +4,7 @@ use super::webhooks::{GUARDS, fails_open};
 use super::writer::Writer;
 use crate::readiness::{self, Waiting};
 use crate::report::Report;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cli_support::eprintln;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
@@ -12,12 +12,7 @@ use inventory::entry::{Action, Category, Entry, Outcome};
 use inventory::volume::{Location, Volume};
 use inventory::{hold, pods};
 use objects::Value;
-use objects::compose::CopyCommand;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use volume_copy::{Local, Transfer};
-
-const MOUNT_MIN: Duration = Duration::from_secs(60);
 
 pub(crate) struct Settings<'a> {
     pub(crate) access: &'a client::Access,
@@ -43,25 +38,12 @@ fn is_guard(entry: &Entry) -> bool {
 impl Applier<'_> {
     /// Copies the small directories of a Compose service into its new claims.
     async fn copy_directories(&mut self, workload: &Value) -> Result<()> {
-        for Volume { namespace, claim, location } in self.volumes {
-            let Location::Directory { written, path, is_copied: true } = location else { continue };
+        for volume in self.volumes {
+            let Volume { claim, location: Location::Directory { is_copied: true, .. }, .. } = volume else { continue };
             if self.copied.contains(claim.as_str()) || pods::claims_beside(workload, claim).is_empty() {
                 continue;
             }
-            let (access, timeout) = (self.settings.access, self.settings.waiting.timeout.max(MOUNT_MIN));
-            let transfer = Transfer {
-                access,
-                namespace,
-                claim,
-                command: CopyCommand::Write,
-                may_be_in_use: false,
-                timeout,
-                workload: Some(workload),
-            };
-            let copied = transfer.run(Local::source(path)?, std::future::pending::<()>()).await;
-            if copied.with_context(|| format!("cannot copy {written}"))?.is_none() {
-                eprintln!("The claim {claim} has data, so {written} was not copied.");
-            }
+            volume_copy::fill_claim(self.settings.access, volume, workload, self.settings.waiting.timeout).await?;
             self.copied.insert(claim);
         }
         Ok(())
