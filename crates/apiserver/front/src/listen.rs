@@ -6,7 +6,6 @@ use authz::Identity;
 use axum::Router;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use nix::sys::socket::{setsockopt, sockopt};
 use pki::{Presented, Standing};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
@@ -98,8 +97,8 @@ pub struct Served {
 pub trait Protocol: Send + Sync {
     /// Its name in the TLS handshake.
     fn name(&self) -> &[u8];
-    /// See `SO_PRIORITY` in socket(7).
-    fn socket_priority(&self) -> i32;
+    /// Sets the options of a connection's socket.
+    fn configure(&self, socket: &TcpStream) -> std::io::Result<()>;
     fn serve(self: Arc<Self>, stream: CertifiedStream, client: Arc<Presented>, from: IpAddr) -> BoxFuture<'static, ()>;
 }
 
@@ -230,7 +229,7 @@ async fn serve_other(
     const READ_BYTES: usize = 17 << 10;
     let (runtime, reader) = (served.transfers.unwrap_or_else(Handle::current), stream.get_mut().0);
     let from = reader.get_ref().peer_addr()?.ip().to_canonical();
-    setsockopt(reader.get_ref(), sockopt::Priority, &protocol.socket_priority())?;
+    protocol.configure(reader.get_ref())?;
     if reader.buffer().is_empty() {
         *reader = BufReader::with_capacity(
             READ_BYTES,

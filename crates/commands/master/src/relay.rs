@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Notify;
 
 const BIND_RETRY: Duration = Duration::from_secs(30);
@@ -81,8 +81,8 @@ impl Protocol for MasterRelay {
         mesh::frame::ALPN
     }
 
-    fn socket_priority(&self) -> i32 {
-        mesh::frame::SOCKET_PRIORITY
+    fn configure(&self, socket: &TcpStream) -> std::io::Result<()> {
+        packet_relay::configure_socket(socket)
     }
 
     fn serve(

@@ -7,11 +7,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 /// The name of this protocol in the TLS handshake.
 pub const ALPN: &[u8] = b"balsa-relay/1";
 /// The socket priority of these connections: `TC_PRIO_BULK`, which a queue such as pfifo_fast serves last.
-pub const SOCKET_PRIORITY: i32 = 2;
+pub const SOCKET_PRIORITY: u32 = 2;
+/// On a slow link, data that has waited this long at either end is dropped, so that its senders slow down.
+pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
 /// A batch of this size also fits into one segmented UDP send.
 pub const PAYLOAD_BYTES_MAX: usize = 65_000;
 /// The limit of Linux for such a send.

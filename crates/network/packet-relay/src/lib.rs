@@ -15,7 +15,7 @@ use mesh::config::Relaying;
 use mesh::datagram::Datagram;
 use mesh::frame::{Frame, Header, Welcome};
 use parking_lot::Mutex;
-use queues::{Name, Queues};
+use queues::{Flow, Name, Queues};
 use rate::Rate;
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +23,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -63,10 +64,10 @@ struct State {
 }
 
 impl State {
-    fn enqueue(&mut self, sender: &Name, receiver: &str, frame: bytes::Bytes) -> bool {
+    fn enqueue(&mut self, now: Duration, flow: Flow, receiver: &str, frame: bytes::Bytes) -> bool {
         let Some((receiver, signals)) = self.workers.get_key_value(receiver) else { return false };
         signals.has_frames.notify_one();
-        self.queues.push(sender, receiver, frame)
+        self.queues.push(now, flow, receiver, frame)
     }
 }
 
@@ -80,6 +81,16 @@ impl Default for Relay {
     fn default() -> Relay {
         Relay { state: Mutex::default(), started: Instant::now(), ticket: rand::random() }
     }
+}
+
+/// Prepares the socket at either end of a connection to a relay.
+pub fn configure_socket(socket: &TcpStream) -> io::Result<()> {
+    /// Frames wait in a queue and not in the socket, so that they expire and probes overtake them. 64 ms at 2 Mbit/s.
+    const UNSENT_BYTES_MAX: u32 = 16 << 10;
+    let socket = socket2::SockRef::from(socket);
+    socket.set_tcp_nodelay(true)?;
+    socket.set_priority(mesh::frame::SOCKET_PRIORITY)?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
 }
 
 /// Unregisters a connection when its task ends.
@@ -102,7 +113,8 @@ impl Drop for Registration<'_> {
 impl Relay {
     pub fn counts(&self) -> Counts {
         let state = self.state.lock();
-        Counts { connections: state.workers.len(), ..state.counts }
+        let dropped_frames = state.counts.dropped_frames + state.queues.n_expired;
+        Counts { connections: state.workers.len(), dropped_frames, ..state.counts }
     }
 
     /// The response to a datagram, if it is a worker's request for its public endpoint.
@@ -157,7 +169,8 @@ impl Relay {
             if frame.header == Header::Register {
                 (access, checked) = (check_access(), Instant::now());
                 let welcome = Welcome { carries_data: matches!(access, Access::Data(_)), seen_at, ticket: self.ticket };
-                self.state.lock().enqueue(node, node, Header::Welcome(welcome).frame(&[]));
+                let flow = Flow { sender: node.clone(), is_data: false };
+                self.state.lock().enqueue(self.started.elapsed(), flow, node, Header::Welcome(welcome).frame(&[]));
             } else {
                 self.forward(node, frame, access);
             }
@@ -174,6 +187,7 @@ impl Relay {
         let (Header::Probe { peer } | Header::Data { peer, .. }) = &mut header else { return };
         let receiver = std::mem::replace(peer, sender.to_string());
         let (frame, now) = (header.frame(&payload), self.started.elapsed());
+        let flow = Flow { sender: sender.clone(), is_data: matches!(header, Header::Data { .. }) };
         let mut state = self.state.lock();
         let is_admitted = match (header, access) {
             (Header::Probe { .. }, _) => state.probe_rate.admit(now, PROBE_BYTES_PER_SECOND, sender, frame.len()),
@@ -183,7 +197,7 @@ impl Relay {
             }
             (_, Access::Probes | Access::Denied) => false,
         };
-        if is_admitted && state.enqueue(sender, &receiver, frame) {
+        if is_admitted && state.enqueue(now, flow, &receiver, frame) {
             state.counts.forwarded_bytes += payload.len() as u64;
         } else {
             state.counts.dropped_frames += 1;
@@ -192,14 +206,14 @@ impl Relay {
 
     async fn write(&self, mut writer: impl AsyncWrite + Unpin, own: &Registration<'_>) -> io::Result<()> {
         loop {
-            let next = self.state.lock().queues.pop(&own.node);
-            match next {
-                Some(frame) => timeout(STALL_MAX, writer.write_all(&frame)).await??,
-                None => {
-                    timeout(STALL_MAX, writer.flush()).await??;
-                    own.signals.has_frames.notified().await;
-                }
-            }
+            let next = self.state.lock().queues.pop(self.started.elapsed(), &own.node);
+            let Some(frame) = next else {
+                own.signals.has_frames.notified().await;
+                continue;
+            };
+            timeout(STALL_MAX, writer.write_all(&frame)).await??;
+            // A frame in the buffer of TLS could no longer expire.
+            timeout(STALL_MAX, writer.flush()).await??;
         }
     }
 }

@@ -3,9 +3,8 @@
 use super::{Event, Identity};
 use crate::Member;
 use bytes::Bytes;
-use mesh::frame::{ALPN, Header, Welcome};
+use mesh::frame::{ALPN, Header, QUEUE_DELAY_MAX, Welcome};
 use mesh::paths::RelayId;
-use nix::sys::socket::{setsockopt, sockopt};
 use packet_relay::Reader;
 use std::collections::BTreeSet;
 use std::io;
@@ -25,10 +24,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(4);
 const RETRY: stdx::Backoff = stdx::Backoff::new(50, 2_000);
 const QUEUE_BYTES_MAX: usize = 2 << 20;
 const QUEUE_FRAMES_MAX: usize = 4_096;
-/// On a slow link, data that has waited this long is dropped, so that its senders slow down.
-const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
-/// Data waits in the queue and not in the socket, so that probes can overtake it.
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 type Stream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
 
@@ -94,9 +89,7 @@ impl Client {
 
     async fn handshake(&self, address: &str) -> io::Result<Stream> {
         let tcp = TcpStream::connect(address).await?;
-        tcp.set_nodelay(true)?;
-        setsockopt(&tcp, sockopt::Priority, &mesh::frame::SOCKET_PRIORITY)?;
-        socket2::SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        packet_relay::configure_socket(&tcp)?;
         let mut config = self.identity.read(|credentials, dir| credentials.client(dir)).await?;
         config.alpn_protocols = vec![ALPN.into()];
         let name = tcp.peer_addr()?.ip().into();

@@ -3,7 +3,6 @@
 use super::Identity;
 use crate::Member;
 use mesh::config::Config;
-use nix::sys::socket::{setsockopt, sockopt};
 use packet_relay::{Access, Relay};
 use socket2::{Domain, Socket, Type};
 use std::io;
@@ -67,8 +66,7 @@ impl Server {
 
     async fn serve(self, stream: TcpStream, from: IpAddr, handshakes: turns::Unauthenticated) -> io::Result<()> {
         let handshake = async {
-            stream.set_nodelay(true)?;
-            setsockopt(&stream, sockopt::Priority, &mesh::frame::SOCKET_PRIORITY)?;
+            packet_relay::configure_socket(&stream)?;
             let mut config = self.identity.read(|credentials, dir| credentials.server(dir)).await?;
             config.alpn_protocols = vec![mesh::frame::ALPN.into()];
             TlsAcceptor::from(Arc::new(config)).accept(BufReader::with_capacity(16 << 10, stream)).await
