@@ -1,9 +1,10 @@
 //! The datagrams that share the tunnel's UDP port with WireGuard.
 //!
 //! Each is `MAGIC`, a `Datagram` in postcard, and padding. The sender of a probe appends a tag over all of that. These
-//! cross versions, so append variants only.
+//! cross versions, so append variants only. A pong has a `Receipt` instead of padding, which feature level 5 ignores.
 
 use crate::Malformed;
+use crate::status::PathFault;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -55,6 +56,30 @@ pub enum Probe {
     },
 }
 
+/// What the sender of a pong has seen of the WireGuard traffic between the two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The bytes of the messages that it has authenticated. The counter can start again.
+    pub received: u64,
+    /// The time since it has read that counter.
+    pub age_ms: u32,
+    /// Why it prefers a relay to a direct path that passes probes.
+    pub avoids: Option<PathFault>,
+}
+
+impl Receipt {
+    /// `pong` is an encoded datagram without padding.
+    pub fn append_to(self, pong: Vec<u8>) -> Vec<u8> {
+        postcard::to_extend(&Some(self), pong).expect("a receipt has only plain fields")
+    }
+
+    /// `signed` is a datagram without its tag.
+    pub fn parse(signed: &[u8]) -> Option<Receipt> {
+        let (_, rest) = postcard::take_from_bytes::<Datagram>(signed.get(1..signed.len().min(BYTES_MAX))?).ok()?;
+        postcard::from_bytes(rest).ok()?
+    }
+}
+
 impl Datagram {
     pub fn encode(&self, padded_to: usize) -> Vec<u8> {
         let mut bytes = postcard::to_extend(self, vec![MAGIC]).expect("a datagram has only plain fields");
@@ -83,5 +108,18 @@ mod tests {
         let response = Datagram::Reflected { nonce: u64::MAX, address: "[fd00::1]:65535".parse().unwrap() };
         assert!(response.encode(0).len() < REFLECT_BYTES);
         assert!(Datagram::parse(&Datagram::Reflect { ticket: 1, nonce: 1 }.encode(REFLECT_BYTES - 1)).is_err());
+    }
+
+    #[test]
+    fn a_receipt_is_optional_and_leaves_the_pong_as_it_was() {
+        let probe = Probe::Pong { ping: PingId { instance: 1, sequence: 2 }, instance: 3 };
+        let pong = Datagram::Probe { sender: [1; 32], probe };
+        let receipt = Receipt { received: 1 << 40, age_ms: 50, avoids: Some(PathFault::Lossy) };
+        let bytes = receipt.append_to(pong.encode(0));
+        assert_eq!(
+            [&bytes, &pong.encode(0), &pong.encode(200)].map(|one| Receipt::parse(one)),
+            [Some(receipt), None, None]
+        );
+        assert_eq!(Datagram::parse(&bytes), Ok(pong));
     }
 }

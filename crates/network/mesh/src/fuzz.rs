@@ -1,6 +1,6 @@
 //! Feeds damaged input to the parsers. `cargo xtask fuzz` runs these for longer.
 
-use crate::datagram::{Datagram, PingId, Probe, REFLECT_BYTES};
+use crate::datagram::{Datagram, PingId, Probe, REFLECT_BYTES, Receipt};
 use crate::frame::{Frame, Header, Welcome};
 use crate::subnets::IpHeader;
 use bytes::BytesMut;
@@ -43,7 +43,11 @@ fn datagrams() {
         Datagram::Reflected { nonce: 2, address },
     ];
     fuzz(&samples.map(|sample| sample.encode(REFLECT_BYTES)), |bytes| {
+        let receipt = Receipt::parse(bytes);
         let Ok(parsed) = Datagram::parse(bytes) else { return false };
+        if let Some(receipt) = receipt {
+            assert_eq!(Receipt::parse(&receipt.append_to(parsed.encode(0))), Some(receipt));
+        }
         assert_eq!(Datagram::parse(&parsed.encode(REFLECT_BYTES)), Ok(parsed));
         true
     });

@@ -30,6 +30,29 @@ pub struct Peer {
     pub round_trip_microseconds: Option<u64>,
     pub handshake_age_seconds: Option<u64>,
     pub mtu: Option<u16>,
+    /// The peer has authenticated the last packets on this path.
+    pub verified: bool,
+    /// What is wrong with a direct path that passes probes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub direct_fault: Option<PathFault>,
+}
+
+/// From less to more severe. It is also part of a datagram, so append variants only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PathFault {
+    Lossy,
+    DropsWireGuard,
+}
+
+impl PathFault {
+    /// The words that follow "the direct path".
+    pub fn description(self) -> &'static str {
+        match self {
+            PathFault::Lossy => "loses many packets",
+            PathFault::DropsWireGuard => "drops WireGuard's packets",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +63,7 @@ pub enum PathState {
     Idle,
     Direct,
     Relayed,
+    /// No path carries WireGuard's packets, whether or not one passes probes.
     Unreachable,
 }
 

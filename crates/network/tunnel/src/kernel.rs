@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use ipnet::IpNet;
 use mesh::config::Config;
 use mesh::frame::BATCH_MAX;
-use mesh::paths::Path;
+use mesh::paths::{Counters, Path};
 use mesh::{DEVICE, PORT, PublicKey};
 use nix::libc::{in_addr, in_pktinfo};
 use nix::sys::socket::{
@@ -42,6 +42,24 @@ struct Peer {
     sent_bytes: Option<u64>,
     /// Since the Unix epoch.
     last_handshake: Option<Duration>,
+    needs_keepalive: bool,
+}
+
+impl Peer {
+    fn new(loopback: SocketAddrV4, subnets: Vec<IpNet>) -> Peer {
+        Peer { loopback, subnets, endpoint: None, sent_bytes: None, last_handshake: None, needs_keepalive: false }
+    }
+
+    /// The change that adds the peer to the kernel, or replaces its subnets.
+    fn configuration(&mut self, key: PublicKey) -> WireguardPeerParsed {
+        let allowed =
+            |net: &IpNet| WireguardIpAddress { ip_addr: net.addr(), prefix_length: net.prefix_len(), flags: None };
+        let mut change = change_of(key);
+        change.allowed_ips = Some(self.subnets.iter().map(allowed).collect());
+        change.flags = Some(vec![WireguardParsedPeerFlags::ReplaceAllowedIps]);
+        change.endpoint = Some(*self.endpoint.get_or_insert(self.loopback.into()));
+        change
+    }
 }
 
 pub(crate) struct Kernel {
@@ -94,22 +112,11 @@ impl Kernel {
             while self.by_loopback.contains_key(&free) {
                 free = Ipv4Addr::from_bits(free.to_bits() + 1);
             }
-            let loopback = SocketAddrV4::new(free, port);
-            let new = Peer { loopback, subnets: Vec::new(), endpoint: None, sent_bytes: None, last_handshake: None };
-            let peer = self.peers.entry(configured.key).or_insert(new);
+            let peer = self.peers.entry(configured.key).or_insert(Peer::new(SocketAddrV4::new(free, port), Vec::new()));
             self.by_loopback.insert(*peer.loopback.ip(), configured.key);
             if peer.subnets != configured.subnets {
                 peer.subnets = configured.subnets.clone();
-                let allowed = |net: &IpNet| WireguardIpAddress {
-                    ip_addr: net.addr(),
-                    prefix_length: net.prefix_len(),
-                    flags: None,
-                };
-                let mut change = change_of(configured.key);
-                change.allowed_ips = Some(peer.subnets.iter().map(allowed).collect());
-                change.flags = Some(vec![WireguardParsedPeerFlags::ReplaceAllowedIps]);
-                change.endpoint = Some(*peer.endpoint.get_or_insert(peer.loopback.into()));
-                changes.push(change);
+                changes.push(peer.configuration(configured.key));
             }
         }
         let mut device = WireguardParsed::default();
@@ -165,10 +172,13 @@ impl Kernel {
         self.inspected = transport.now;
         for (key, found) in self.get().await? {
             let Some(peer) = self.peers.get_mut(&key) else { continue };
-            let without_traffic = peer.sent_bytes.map(|before| before + u64::from(mesh::WIREGUARD_BYTES));
+            // Room for a keepalive of this process, and for one of the kernel.
+            let without_traffic = peer.sent_bytes.map(|before| before + 2 * u64::from(mesh::WIREGUARD_BYTES));
             if without_traffic.is_some() && found.tx_bytes > without_traffic {
                 transport.activate(key);
             }
+            let counters = Counters { sent: found.tx_bytes.unwrap_or(0), received: found.rx_bytes.unwrap_or(0) };
+            peer.needs_keepalive = transport.count(key, counters);
             (peer.endpoint, peer.sent_bytes, peer.last_handshake) =
                 (found.endpoint, found.tx_bytes, found.last_handshake);
         }
@@ -181,19 +191,28 @@ impl Kernel {
         }
         // The side that has lost its session starts the handshake.
         transport.restarted.clear();
-        let mut changes = Vec::new();
+        let (stalled, mut changes) = (std::mem::take(&mut transport.stalled), Vec::new());
         for (key, peer) in &mut self.peers {
+            if stalled.contains(key) {
+                // Only this makes the kernel forget the session, and the time of the peer's last handshake. It ignores
+                // handshakes with an earlier time, as they come from a peer whose clock was set back.
+                *peer = Peer::new(peer.loopback, std::mem::take(&mut peer.subnets));
+                changes.extend([WireguardPeerParsed::remove(&key.to_string()), peer.configuration(*key)]);
+            }
             let path = transport.chosen(*key).map(|chosen| chosen.path);
             let wanted = if let Some(Path::Direct(address)) = path { address } else { peer.loopback.into() };
             let needs_handshake = path.is_some() && peer.sent_bytes.unwrap_or(0) == 0;
-            if peer.endpoint.replace(wanted) != Some(wanted) || needs_handshake {
+            let needs_keepalive = std::mem::take(&mut peer.needs_keepalive) || needs_handshake;
+            if needs_handshake {
+                peer.sent_bytes = Some(1);
+            }
+            if peer.endpoint.replace(wanted) != Some(wanted) || needs_keepalive {
                 let mut change = change_of(*key);
                 change.endpoint = Some(wanted);
-                if needs_handshake {
-                    // Turning the persistent keepalive on sends one at once, which needs a handshake.
+                if needs_keepalive {
+                    // Turning the persistent keepalive on sends one at once, after a handshake if there is no session.
                     change.persistent_keepalive = Some(u16::MAX);
                     changes.push(change.clone());
-                    peer.sent_bytes = Some(1);
                 }
                 change.persistent_keepalive = Some(0);
                 changes.push(change);

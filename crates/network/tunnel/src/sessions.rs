@@ -10,6 +10,7 @@ use gotatun::noise::{Tunn, TunnResult};
 use gotatun::packet::{Packet, WgKind};
 use gotatun::x25519;
 use mesh::config::Peer;
+use mesh::paths::Counters;
 use mesh::status::Dropped;
 use mesh::subnets::{IpHeader, Subnets};
 use mesh::{MTU_MIN, PublicKey};
@@ -28,6 +29,7 @@ struct Session {
     backlog: Backlog,
     /// When the last handshake message was sent.
     handshake_at: Duration,
+    counters: Counters,
 }
 
 /// What the caller must send or deliver.
@@ -88,11 +90,24 @@ impl Sessions {
         self.sessions.get(&key)?.noise.time_since_last_handshake()
     }
 
+    pub(crate) fn counters(&self, key: PublicKey) -> Counters {
+        self.sessions.get(&key).map(|session| session.counters).unwrap_or_default()
+    }
+
+    /// Does nothing without a session.
+    pub(crate) fn send_keepalive(&mut self, now: Duration, key: PublicKey) {
+        let Some(session) = self.sessions.get_mut(&key) else { return };
+        if let Ok(keepalive) = session.noise.encapsulate_with_session(Packet::from_bytes(bytes::BytesMut::new())) {
+            self.emit(now, key, keepalive.into());
+        }
+    }
+
     fn session(&mut self, now: Duration, key: PublicKey) -> &mut Session {
         self.sessions.entry(key).or_insert_with(|| Session {
             noise: Tunn::new(self.key.secret(), key.0.into(), None, None, self.indexes.clone(), self.limiter.clone()),
             backlog: Backlog::default(),
             handshake_at: now,
+            counters: Counters::default(),
         })
     }
 
@@ -106,7 +121,9 @@ impl Sessions {
             self.by_index.insert(index, key);
             self.session(now, key).handshake_at = now;
         }
-        self.output.encrypted.push((key, message.into()));
+        let message = Packet::from(message);
+        self.session(now, key).counters.sent += message.len() as u64;
+        self.output.encrypted.push((key, message));
     }
 
     /// Starts a handshake. Without `is_forced`, one that is in progress continues instead.
@@ -142,7 +159,11 @@ impl Sessions {
         let n_peers = self.sessions.len();
         let session = self.session(now, key);
         match session.noise.encapsulate_with_session(Packet::from_bytes(bytes)) {
-            Ok(message) => self.output.encrypted.push((key, message.into_bytes())),
+            Ok(message) => {
+                let message = message.into_bytes();
+                session.counters.sent += message.len() as u64;
+                self.output.encrypted.push((key, message));
+            }
             Err(_) => {
                 dropped.undeliverable += session.backlog.push(now, packet, n_peers);
                 self.initiate(now, key, false);
@@ -176,19 +197,24 @@ impl Sessions {
             return None;
         }
         match self.limiter.verify_packet(source, Packet::from_bytes(message.into())) {
-            Ok(message) => self.accept(now, message, dropped),
+            Ok(verified) => self.accept(now, verified, message.len(), dropped),
             Err(TunnResult::WriteToNetwork(cookie)) => return Some(cookie.into()),
             Err(_) => dropped.unauthenticated += 1,
         }
         None
     }
 
-    fn accept(&mut self, now: Duration, message: WgKind, dropped: &mut Dropped) {
+    fn accept(&mut self, now: Duration, message: WgKind, size: usize, dropped: &mut Dropped) {
         use WireGuardError::{DuplicateCounter, InvalidCounter, WrongTai64nTimestamp};
         let Some(key) = self.sender_of(&message).filter(|key| self.peers.contains(key)) else {
             return dropped.unauthenticated += 1;
         };
-        match self.session(now, key).noise.handle_incoming_packet(message) {
+        let session = self.session(now, key);
+        let result = session.noise.handle_incoming_packet(message);
+        if !matches!(result, TunnResult::Err(_)) {
+            session.counters.received += size as u64;
+        }
+        match result {
             TunnResult::Done => {}
             TunnResult::Err(DuplicateCounter | InvalidCounter | WrongTai64nTimestamp) => dropped.replayed += 1,
             TunnResult::Err(_) => dropped.unauthenticated += 1,
@@ -301,5 +327,20 @@ mod tests {
         }
         assert_eq!(pair.dropped.by_reason().iter().map(|(_, n)| n).sum::<u64>() + n_cookies, 3_003);
         assert_eq!(pair.send(&packet(0)), [packet(0)]);
+    }
+
+    #[test]
+    fn the_counters_agree_on_what_was_authenticated() {
+        let mut pair = Pair::new();
+        let [first, second] = pair.nodes.each_ref().map(|node| node.key.public());
+        pair.send(&packet(0));
+        pair.nodes[0].send_keepalive(Duration::ZERO, second);
+        pair.send(&packet(0));
+        for replayed in pair.captured.clone() {
+            pair.receive(1, &replayed);
+        }
+        let bytes = pair.captured.concat().len() as u64;
+        assert_eq!([pair.nodes[0].counters(second).sent, pair.nodes[1].counters(first).received], [bytes; 2]);
+        assert_eq!(pair.captured.iter().filter(|message| message.len() == 32).count(), 2);
     }
 }

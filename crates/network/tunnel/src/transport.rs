@@ -7,9 +7,9 @@ use crate::relays::Relays;
 use crate::socket::{Port, socket_address};
 use aws_lc_rs::hmac;
 use mesh::config::{Config, Peer};
-use mesh::datagram::{CANDIDATES_MAX, Datagram, Probe};
+use mesh::datagram::{CANDIDATES_MAX, Datagram, Probe, Receipt};
 use mesh::frame::Header;
-use mesh::paths::{Chosen, Local, Outgoing, Path, Paths, Received};
+use mesh::paths::{Chosen, Counters, Local, Outgoing, Path, Paths, Received};
 use mesh::status::{self, Dropped, PathState};
 use mesh::{MTU_MIN, PORT, PublicKey, WIREGUARD_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TAG_BYTES: usize = 32;
+/// WireGuard's `REJECT_AFTER_TIME`.
+const SESSION_VALID_FOR: Duration = Duration::from_secs(180);
 /// By then the peer's WireGuard session has expired.
 const FORGET_AFTER: Duration = Duration::from_secs(200);
 const DISCOVER_EVERY: Duration = Duration::from_secs(3);
@@ -39,6 +41,8 @@ pub(crate) struct Transport {
     pub(crate) now: Duration,
     /// The peers that have lost their sessions. The back end takes them.
     pub(crate) restarted: BTreeSet<PublicKey>,
+    /// The peers that accept nothing of the current session. The back end takes them.
+    pub(crate) stalled: BTreeSet<PublicKey>,
     key: PrivateKey,
     public: PublicKey,
     config: Arc<Config>,
@@ -62,6 +66,7 @@ impl Transport {
             dropped: Dropped::default(),
             now: Duration::ZERO,
             restarted: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             key: key.clone(),
             public: key.public(),
             config: Arc::default(),
@@ -102,6 +107,19 @@ impl Transport {
     /// The peers that have a working path.
     pub(crate) fn connected(&self) -> impl Iterator<Item = (PublicKey, Chosen)> {
         self.contacts.iter().filter_map(|(key, contact)| Some((*key, contact.paths.chosen()?)))
+    }
+
+    /// The peers whose paths are being checked.
+    pub(crate) fn active(&self) -> Vec<PublicKey> {
+        let active = self.contacts.iter().filter(|(_, contact)| self.now < contact.paths.active_until());
+        active.map(|(key, _)| *key).collect()
+    }
+
+    /// Records a reading of the back end's counters. Returns whether the back end must send a keepalive.
+    pub(crate) fn count(&mut self, key: PublicKey, counters: Counters) -> bool {
+        let Some(contact) = self.contacts.get_mut(&key) else { return false };
+        contact.paths.count(self.now, counters);
+        contact.paths.take_keepalive(self.now)
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -155,10 +173,13 @@ impl Transport {
         }
     }
 
-    fn send_probe(&self, key: PublicKey, Outgoing { path, probe, mtu }: Outgoing) {
+    fn send_probe(&self, key: PublicKey, Outgoing { path, probe, mtu, receipt }: Outgoing) {
         let Some(contact) = self.contacts.get(&key) else { return };
         let padded_to = mtu.map_or(0, |mtu| usize::from(mtu + WIREGUARD_BYTES) - TAG_BYTES);
         let mut bytes = Datagram::Probe { sender: self.public.0, probe }.encode(padded_to);
+        if let Some(receipt) = receipt {
+            bytes = receipt.append_to(bytes);
+        }
         bytes.extend_from_slice(hmac::sign(&contact.probe_key, &bytes).as_ref());
         let is_sent = match path {
             Path::Direct(address) if !self.config.is_outer(address.ip()) => false,
@@ -198,7 +219,7 @@ impl Transport {
         }
         let (now, (signed, tag)) = (self.now, bytes.split_at(bytes.len().saturating_sub(TAG_BYTES)));
         let contact = self.contact(sender).filter(|contact| hmac::verify(&contact.probe_key, signed, tag).is_ok());
-        match contact.map(|contact| contact.paths.receive(now, from, probe)) {
+        match contact.map(|contact| contact.paths.receive(now, from, probe, Receipt::parse(signed))) {
             None => return self.dropped.unauthenticated += 1,
             Some(Received::Replayed) => return self.dropped.replayed += 1,
             Some(Received::Respond(pong)) => self.send_probe(sender, pong),
@@ -212,6 +233,9 @@ impl Transport {
         let n_peers = self.contacts.len();
         let Some(contact) = self.contacts.get_mut(&key) else { return };
         let pings = contact.paths.poll(self.now, &self.local, &contact.peer.endpoints);
+        if contact.paths.take_stall() {
+            self.stalled.insert(key);
+        }
         self.active_until = self.active_until.max(contact.paths.active_until());
         self.dropped.undeliverable += contact.backlog.trim(self.now, n_peers);
         if let Some(chosen) = contact.paths.chosen() {
@@ -257,12 +281,14 @@ impl Transport {
 
     pub(crate) fn peers(&self, handshake_age: impl Fn(PublicKey) -> Option<Duration>) -> Vec<status::Peer> {
         let status = |peer: &Peer| {
-            let is_active = self.contacts.get(&peer.key).is_some_and(|one| self.now < one.paths.active_until());
-            let chosen = self.chosen(peer.key);
-            let (path, via) = match chosen.map(|chosen| chosen.path) {
+            let paths = self.contacts.get(&peer.key).map(|contact| &contact.paths);
+            let (chosen, age) = (self.chosen(peer.key), handshake_age(peer.key));
+            let has_session = age.is_some_and(|age| age < SESSION_VALID_FOR);
+            let working = chosen.filter(|chosen| has_session && chosen.is_delivering != Some(false));
+            let (path, via) = match working.map(|chosen| chosen.path) {
                 Some(Path::Direct(address)) => (PathState::Direct, Some(address.to_string())),
                 Some(Path::Relay(id)) => (PathState::Relayed, self.relays.name(id)),
-                None if is_active => (PathState::Unreachable, None),
+                None if paths.is_some_and(|paths| self.now < paths.active_until()) => (PathState::Unreachable, None),
                 None => (PathState::Idle, None),
             };
             status::Peer {
@@ -270,8 +296,10 @@ impl Transport {
                 path,
                 via,
                 round_trip_microseconds: chosen.map(|chosen| chosen.round_trip.as_micros() as u64),
-                handshake_age_seconds: handshake_age(peer.key).map(|age| age.as_secs()),
+                handshake_age_seconds: age.map(|age| age.as_secs()),
                 mtu: self.mtus.get(&peer.key).copied(),
+                verified: working.is_some_and(|chosen| chosen.is_delivering == Some(true)),
+                direct_fault: paths.and_then(|paths| paths.direct_fault(self.now)),
             }
         };
         self.config.peers.iter().map(status).collect()

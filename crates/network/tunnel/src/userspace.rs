@@ -131,8 +131,13 @@ impl Userspace {
 
     pub(crate) fn tick(&mut self, transport: &mut Transport) {
         self.sessions.tick(transport.now, &mut transport.dropped);
-        for key in std::mem::take(&mut transport.restarted) {
+        for key in &std::mem::take(&mut transport.restarted) | &std::mem::take(&mut transport.stalled) {
             self.sessions.initiate(transport.now, key, true);
+        }
+        for key in transport.active() {
+            if transport.count(key, self.sessions.counters(key)) {
+                self.sessions.send_keepalive(transport.now, key);
+            }
         }
         for (key, chosen) in transport.connected() {
             self.sessions.establish(transport.now, key, chosen.round_trip);

@@ -1,7 +1,7 @@
 //! Two nodes, their NATs and two relays, with a simulated clock.
 
 use super::*;
-use crate::{MTU_MIN, PORT};
+use crate::{MTU_MIN, PORT, WIREGUARD_BYTES};
 use stdx::Rng;
 
 const STEP: Duration = Duration::from_millis(25);
@@ -18,7 +18,23 @@ pub(super) enum Nat {
 
 pub(super) const NATS: [Nat; 4] = [Nat::None, Nat::KeepsPorts, Nat::RandomPorts, Nat::BlocksUdp];
 
+/// A node's WireGuard. It sends one message in each step while it has traffic.
+#[derive(Default)]
+pub(super) struct Backend {
+    /// `None` stands for a node of feature level 5, which sends no receipts.
+    pub(super) read_every: Option<Duration>,
+    /// The share of its messages that a direct path loses, besides `World::loss_percent`.
+    pub(super) loss_percent: u64,
+    /// The peer rejects its messages until one of the two starts a new session.
+    pub(super) lacks_session: bool,
+    pub(super) counters: Counters,
+    next_reading: Duration,
+    /// The arrival and the size of the messages that are on their way to it.
+    arriving: Vec<(Duration, u64)>,
+}
+
 pub(super) struct Node {
+    pub(super) backend: Backend,
     pub(super) paths: Paths,
     pub(super) has_traffic: bool,
     nat: Nat,
@@ -34,6 +50,7 @@ pub(super) struct Packet {
     pub(super) from: Path,
     to: Path,
     pub(super) probe: Probe,
+    pub(super) receipt: Option<Receipt>,
 }
 
 pub(super) struct World {
@@ -46,6 +63,8 @@ pub(super) struct World {
     /// The largest inner packet that a direct path carries.
     pub(super) mtu: u16,
     pub(super) loss_percent: u64,
+    /// The loss of UDP, which leaves the relays alone.
+    pub(super) direct_loss_percent: u64,
     pub(super) n_sent: usize,
     pub(super) delivered: Vec<Packet>,
     delay_ms: u64,
@@ -57,6 +76,7 @@ impl World {
         let mut rng = Rng::new(seed);
         let nodes = [0, 1].map(|i| Node {
             paths: Paths::new(rng.next_u64()),
+            backend: Backend::default(),
             has_traffic: i == 0,
             nat: nats[i],
             public: ([192, 0, 2, i as u8], PORT).into(),
@@ -71,6 +91,7 @@ impl World {
             carries_data: true,
             mtu: 1_420,
             loss_percent: 0,
+            direct_loss_percent: 0,
             n_sent: 0,
             delivered: Vec::new(),
             flying: Vec::new(),
@@ -82,6 +103,14 @@ impl World {
         let node = &mut self.nodes[i];
         (node.nat, node.public) = (nat, ((self.rng.next_u64() as u32).to_be_bytes(), PORT).into());
         node.mappings.clear();
+    }
+
+    /// The node loses its paths and its WireGuard state.
+    pub(super) fn reboot(&mut self, i: usize) {
+        let node = &mut self.nodes[i];
+        node.paths = Paths::new(self.rng.next_u64());
+        node.backend = Backend { read_every: node.backend.read_every, ..Backend::default() };
+        self.nodes[1 - i].backend.lacks_session = true;
     }
 
     pub(super) fn allows_direct(&self) -> bool {
@@ -107,7 +136,7 @@ impl World {
         if self.nodes[i].nat == Nat::None { to == self.nodes[i].public } else { self.source(i, from) == Some(to) }
     }
 
-    fn send(&mut self, i: usize, Outgoing { path, probe, mtu }: Outgoing) {
+    fn send(&mut self, i: usize, Outgoing { path, probe, mtu, receipt }: Outgoing) {
         self.n_sent += 1;
         let node = &mut self.nodes[i];
         let from = match path {
@@ -120,9 +149,50 @@ impl World {
                 Path::Direct(*source)
             }
         };
-        if !self.rng.chance(self.loss_percent, 100) {
-            let arrival = self.now + Duration::from_millis(self.delay_ms + self.rng.below(30));
-            self.flying.push(Packet { arrival, receiver: 1 - i, from, to: path, probe });
+        if let Some(arrival) = self.arrival(path) {
+            self.flying.push(Packet { arrival, receiver: 1 - i, from, to: path, probe, receipt });
+        }
+    }
+
+    /// `None` if the packet is lost.
+    fn arrival(&mut self, path: Path) -> Option<Duration> {
+        let direct_loss = if matches!(path, Path::Direct(_)) { self.direct_loss_percent } else { 0 };
+        if self.rng.chance(self.loss_percent + direct_loss, 100) {
+            return None;
+        }
+        Some(self.now + Duration::from_millis(self.delay_ms + self.rng.below(30)))
+    }
+
+    fn send_message(&mut self, i: usize, bytes: u64) {
+        let Some(Chosen { path, .. }) = self.nodes[i].paths.chosen() else { return };
+        let backend = &mut self.nodes[i].backend;
+        backend.counters.sent += bytes;
+        if backend.lacks_session || matches!(path, Path::Direct(_)) && self.rng.chance(backend.loss_percent, 100) {
+            return;
+        }
+        if let Some(arrival) = self.arrival(path) {
+            self.nodes[1 - i].backend.arriving.push((arrival, bytes));
+        }
+    }
+
+    fn run_backend(&mut self, i: usize) {
+        let (now, Node { backend, paths, has_traffic, .. }) = (self.now, &mut self.nodes[i]);
+        let Some(read_every) = backend.read_every else { return };
+        let arrived = backend.arriving.extract_if(.., |(arrival, _)| *arrival <= now);
+        backend.counters.received += arrived.map(|(_, bytes)| bytes).sum::<u64>();
+        let mut bytes = if *has_traffic { 1_452 } else { 0 };
+        if now >= backend.next_reading {
+            backend.next_reading = now + read_every;
+            paths.count(now, backend.counters);
+            if paths.take_keepalive(now) {
+                bytes += u64::from(WIREGUARD_BYTES);
+            }
+        }
+        if paths.take_stall() {
+            self.nodes.iter_mut().for_each(|node| node.backend.lacks_session = false);
+        }
+        if bytes > 0 {
+            self.send_message(i, bytes);
         }
     }
 
@@ -135,8 +205,8 @@ impl World {
             return;
         }
         self.delivered.push(packet.clone());
-        if let Received::Respond(pong) = self.nodes[packet.receiver].paths.receive(self.now, packet.from, packet.probe)
-        {
+        let paths = &mut self.nodes[packet.receiver].paths;
+        if let Received::Respond(pong) = paths.receive(self.now, packet.from, packet.probe, packet.receipt) {
             self.send(packet.receiver, pong);
         }
     }
@@ -163,6 +233,7 @@ impl World {
                 for ping in node.paths.poll(now, &local, &[private]) {
                     self.send(i, ping);
                 }
+                self.run_backend(i);
             }
         }
     }

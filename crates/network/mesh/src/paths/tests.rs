@@ -69,7 +69,115 @@ fn every_replayed_probe_is_recognized() {
     world.run(60.0);
     assert!(world.delivered.len() > 300);
     for packet in world.delivered {
-        let received = world.nodes[packet.receiver].paths.receive(world.now, packet.from, packet.probe);
+        let received = world.nodes[packet.receiver].paths.receive(world.now, packet.from, packet.probe, packet.receipt);
         assert_eq!(received, Received::Replayed);
     }
+}
+
+/// Two nodes with a direct path. The seed decides which of them read their counters as rarely as the kernel's back end.
+fn with_receipts(seed: u64) -> World {
+    let mut world = World::new(seed, [Nat::None, Nat::KeepsPorts]);
+    for (i, node) in world.nodes.iter_mut().enumerate() {
+        node.backend.read_every = Some(if seed >> i & 1 == 1 { Duration::from_secs(1) } else { POLL_EVERY });
+    }
+    world.run(8.0);
+    assert!(delivers(&world, true), "seed {seed}");
+    world
+}
+
+/// Whether both nodes have seen their packets arrive on such a path.
+fn delivers(world: &World, is_direct: bool) -> bool {
+    let is_such =
+        |chosen: Chosen| matches!(chosen.path, Path::Direct(_)) == is_direct && chosen.is_delivering == Some(true);
+    world.nodes.iter().all(|node| node.paths.chosen().is_some_and(is_such))
+}
+
+fn within(world: &mut World, seconds: u32, is_direct: bool) -> bool {
+    (0..seconds).any(|_| {
+        world.run(1.0);
+        delivers(world, is_direct)
+    })
+}
+
+/// The seconds, of so many, in which the first node uses a direct path.
+fn seconds_direct(world: &mut World, seconds: u32) -> usize {
+    let is_direct = |_: &u32| {
+        world.run(1.0);
+        matches!(world.nodes[0].paths.chosen(), Some(Chosen { path: Path::Direct(_), .. }))
+    };
+    (0..seconds).filter(is_direct).count()
+}
+
+#[test]
+fn a_path_that_drops_wireguard_in_either_direction_gives_way_and_is_tried_ever_less() {
+    for seed in 0..16 {
+        let mut world = with_receipts(seed);
+        world.nodes[seed as usize / 4 % 2].backend.loss_percent = 100;
+        assert!(within(&mut world, 12, false), "seed {seed}");
+        for node in &world.nodes {
+            assert_eq!(node.paths.direct_fault(world.now), Some(PathFault::DropsWireGuard), "seed {seed}");
+        }
+        world.run(300.0);
+        assert!(seconds_direct(&mut world, 300) <= 8, "seed {seed}");
+        world.nodes.iter_mut().for_each(|node| node.backend.loss_percent = 0);
+        assert!(within(&mut world, 610, true), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_path_that_loses_a_third_gives_way_whether_or_not_it_loses_probes() {
+    for seed in 0..16 {
+        let mut world = with_receipts(seed);
+        if seed < 8 {
+            world.direct_loss_percent = 30;
+        } else {
+            world.nodes[0].backend.loss_percent = 33;
+        }
+        assert!(within(&mut world, 30, false), "seed {seed}");
+        assert_eq!(world.nodes[0].paths.direct_fault(world.now), Some(PathFault::Lossy), "seed {seed}");
+        world.run(120.0);
+        assert!(seconds_direct(&mut world, 120) <= 25, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_path_with_ordinary_loss_stays_direct() {
+    for seed in 0..16 {
+        let mut world = with_receipts(seed);
+        world.direct_loss_percent = 2;
+        assert!(seconds_direct(&mut world, 300) >= 280, "seed {seed}");
+    }
+}
+
+#[test]
+fn without_a_relay_a_silent_path_is_reported_and_recovers_at_once() {
+    for seed in 0..8 {
+        let mut world = with_receipts(seed);
+        (world.carries_data, world.nodes[0].backend.loss_percent) = (false, 100);
+        world.run(60.0);
+        assert_eq!(world.nodes[0].paths.chosen().unwrap().is_delivering, Some(false), "seed {seed}");
+        world.nodes[0].backend.loss_percent = 0;
+        assert!(within(&mut world, 4, true), "seed {seed}");
+    }
+}
+
+/// The peer's clock was set back, so its own handshakes are ignored.
+#[test]
+fn a_restarted_peer_without_a_session_gets_a_new_one_on_the_same_path() {
+    for seed in 0..8 {
+        let mut world = with_receipts(seed);
+        world.reboot(1);
+        assert!(seconds_direct(&mut world, 10) == 10 && delivers(&world, true), "seed {seed}");
+        assert!(!world.nodes[0].backend.lacks_session, "seed {seed}");
+    }
+}
+
+#[test]
+fn keepalives_end_with_the_traffic() {
+    let mut world = with_receipts(0);
+    world.nodes[0].has_traffic = false;
+    world.run(19.0);
+    let before = world.nodes.each_ref().map(|node| node.backend.counters.sent);
+    world.run(35.0);
+    assert_eq!(world.nodes.each_ref().map(|node| node.backend.counters.sent), before);
 }
