@@ -48,14 +48,23 @@ pub fn source_for(peer: SocketAddr) -> Option<IpAddr> {
     socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
 }
 
-/// An address of this machine with its prefix length.
-pub fn network_of(address: IpAddr) -> Option<IpNet> {
+/// The addresses of this machine with their prefix lengths, each with the name of its interface.
+pub fn networks() -> Vec<(String, IpNet)> {
     let ip = |socket: SockaddrStorage| {
         let v4 = socket.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
         v4.or_else(|| Some(socket.as_sockaddr_in6()?.ip().into()))
     };
-    let found = nix::ifaddrs::getifaddrs().ok()?.find(|one| one.address.and_then(ip) == Some(address))?;
-    IpNet::with_netmask(address, ip(found.netmask?)?).ok()
+    let network = |one: nix::ifaddrs::InterfaceAddress| {
+        // An IPv4 address can have a label, such as `eth0:1`.
+        let interface = one.interface_name.split(':').next()?.to_string();
+        Some((interface, IpNet::with_netmask(ip(one.address?)?, ip(one.netmask?)?).ok()?))
+    };
+    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(network).collect()
+}
+
+/// An address of this machine with its prefix length.
+pub fn network_of(address: IpAddr) -> Option<IpNet> {
+    networks().into_iter().map(|(_, network)| network).find(|network| network.addr() == address)
 }
 
 pub(crate) fn read_setting(path: &str) -> String {

@@ -21,7 +21,7 @@ mod route_watch;
 mod stamps;
 
 pub use edge::Counters as IngressCounts;
-pub use host::{filter_bridges, network_of, source_for};
+pub use host::{filter_bridges, network_of, networks, source_for};
 pub use proxy::Ports as IngressPorts;
 pub use route_watch::RouteWatch;
 

@@ -67,8 +67,11 @@ pub struct Encryption {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TunnelIdentity {
     pub key: mesh::PublicKey,
-    /// The source address of its session. It is not one of the node's addresses if the node is behind NAT.
+    /// The source address of its session. It is not one of the host's addresses if the node is behind NAT.
     pub seen_at: IpAddr,
+    /// Another address of the host, from which a session has come as well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub also_at: Option<IpAddr>,
     /// The generation of the certificate that published the key.
     pub generation: u64,
 }
@@ -78,7 +81,7 @@ pub struct TunnelIdentity {
 pub struct Node {
     /// The first one is the primary address.
     pub addresses: Vec<IpAddr>,
-    /// The addresses with their prefix lengths, as far as the node has reported them.
+    /// The host's addresses with their prefix lengths. Before feature level 6, a worker reports only `addresses` here.
     pub links: Vec<IpNet>,
     pub pod_cidrs: Vec<IpNet>,
     pub zone: CompactString,
@@ -87,6 +90,23 @@ pub struct Node {
     pub marks_proxy: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub tunnel: Option<TunnelIdentity>,
+}
+
+impl Node {
+    /// Whether an interface of the host has the address.
+    pub fn has(&self, address: IpAddr) -> bool {
+        self.addresses.contains(&address) || self.links.iter().any(|link| link.addr() == address)
+    }
+
+    /// Whether a router or a load balancer replaces the source of its session. This is known only with encryption.
+    pub fn is_behind_nat(&self) -> bool {
+        self.tunnel.is_some_and(|identity| !self.has(identity.seen_at))
+    }
+
+    /// Whether the masters have seen it only at addresses that its Node does not list.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.tunnel.is_some_and(|identity| !self.addresses.contains(&identity.seen_at))
+    }
 }
 
 /// A port of a Service, an EndpointSlice or a pod.

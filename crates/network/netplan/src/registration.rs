@@ -1,6 +1,6 @@
 //! The annotation in which the masters record a node's part in the encrypted network.
 
-use crate::model::TunnelIdentity;
+use crate::model::{self, TunnelIdentity};
 use mesh::{Phase, Progress};
 use objects::kinds::node::{CAPABILITY_NETWORK, Summary, internal_addresses, tunnel_addresses};
 use objects::views::Node;
@@ -27,6 +27,11 @@ impl Registration {
     pub fn of(node: &Record) -> Option<Registration> {
         *node.derived(|| serde_json::from_str(node.view::<Node>().annotation(ANNOTATION)?).ok())
     }
+}
+
+/// A Node with the identity of its registration.
+pub fn node(node: &Value) -> model::Node {
+    model::Node { tunnel: Registration::read(node).map(|own| own.identity), ..crate::project::node(node) }
 }
 
 /// `None` for a node that routes no pod traffic.

@@ -81,7 +81,7 @@ async fn workers(rest: &Rest) -> Result<BTreeMap<String, Worker>> {
     let worker = |node: &Value| Worker {
         registration: Registration::read(node),
         is_ready: condition(node, "Ready") == "True",
-        is_behind_nat: !netplan::registration::substitute_addresses(node).is_empty(),
+        is_behind_nat: netplan::registration::node(node).is_behind_nat(),
     };
     let nodes = list["items"].as_array().into_iter().flatten().filter(|node| has_capability(node, CAPABILITY_NETWORK));
     Ok(nodes.map(|node| (Node::of(node).name().into(), worker(node))).collect())

@@ -10,7 +10,7 @@ use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
 use objects::encryption::{CAPABILITY, SINCE, Settings};
-use objects::kinds::node::{CAPABILITY_DETACHED, Summary, internal_addresses, tunnel_addresses};
+use objects::kinds::node::{CAPABILITY_DETACHED, Summary, tunnel_addresses};
 use objects::views::{Node, NodeAddress, PodStatus};
 use objects::{Key, Record, Status, Value, json, registry};
 use protos::dispatch as pb;
@@ -37,6 +37,19 @@ pub(crate) fn admit(view: &View, node: &str, hello: &pb::Hello) -> Result<(), St
     Err(Status::forbidden(registry::must(registry::NODE), node, why))
 }
 
+/// The new `seen_at` and `also_at` of a node whose session comes from `source`.
+fn sightings(node: &model::Node, old: Option<TunnelIdentity>, source: IpAddr) -> (IpAddr, Option<IpAddr>) {
+    let seen_at = match old.map(|old| old.seen_at) {
+        // Another master can be on the other side of a NAT.
+        Some(earlier) if node.addresses.contains(&earlier) => earlier,
+        _ if source.is_loopback() => node.addresses.first().copied().unwrap_or(source),
+        _ => source,
+    };
+    let earlier = old.into_iter().flat_map(|old| [Some(old.seen_at), old.also_at]).flatten();
+    let is_another = |address: &IpAddr| *address != seen_at && node.has(*address) && !node.addresses.contains(address);
+    (seen_at, std::iter::once(source).chain(earlier).find(is_another))
+}
+
 /// The registration that a report leads to. One with a malformed key or with another node's key changes nothing.
 fn registration(view: &View, node: &Record, origin: Origin, report: Option<&pb::Tunnel>) -> Option<Registration> {
     let (report, old) = (report?, Registration::of(node));
@@ -50,15 +63,10 @@ fn registration(view: &View, node: &Record, origin: Origin, report: Option<&pb::
         tracing::warn!(node = %node.key.name, "ignoring a WireGuard key that another Node has");
         return old;
     }
-    let addresses = internal_addresses(&node.value());
-    let seen_at = match old.map(|old| old.identity.seen_at) {
-        // Another master can be on the other side of a NAT.
-        Some(earlier) if addresses.contains(&earlier) => earlier,
-        _ if origin.address.is_loopback() => addresses.first().copied().unwrap_or(origin.address),
-        _ => origin.address,
-    };
+    let (seen_at, also_at) =
+        sightings(&netplan::project::node(&node.value()), old.map(|old| old.identity), origin.address);
     let phase = phase.or_else(|| registration::progress(node).map(|progress| progress.phase));
-    Some(Registration { identity: TunnelIdentity { key, seen_at, generation: origin.generation }, phase })
+    Some(Registration { identity: TunnelIdentity { key, seen_at, also_at, generation: origin.generation }, phase })
 }
 
 fn write(record: &Record, new: Option<Registration>) -> Option<state::Op> {

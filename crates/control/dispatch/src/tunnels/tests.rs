@@ -160,3 +160,24 @@ async fn a_node_that_is_down_does_not_make_the_next_switch_skip_phases() {
     cluster.put(network::key(), settings("wireguard")).await;
     assert_eq!(cluster.seen.settings.encryption.phase, Phase::Accepting);
 }
+
+#[test]
+fn a_host_with_two_addresses_is_known_at_both_in_either_order() {
+    let [first, listed, router]: [IpAddr; 3] = [[192, 0, 2, 1], [192, 0, 2, 2], [198, 51, 100, 1]].map(Into::into);
+    let links = [first, listed].map(Into::into).into();
+    let mut node = model::Node { addresses: vec![listed], links, ..model::Node::default() };
+    for (sources, expected, is_behind_nat) in [
+        (&[first][..], (first, None), false),
+        (&[first, listed, listed], (listed, Some(first)), false),
+        (&[listed, first, router], (listed, Some(first)), false),
+        (&[router], (router, None), true),
+    ] {
+        node.tunnel = None;
+        for source in sources {
+            let (seen_at, also_at) = sightings(&node, node.tunnel, *source);
+            node.tunnel = Some(TunnelIdentity { key: PublicKey([1; 32]), seen_at, also_at, generation: 0 });
+        }
+        assert_eq!(node.tunnel.map(|identity| (identity.seen_at, identity.also_at)), Some(expected), "{sources:?}");
+        assert_eq!(node.is_behind_nat(), is_behind_nat, "{sources:?}");
+    }
+}

@@ -107,7 +107,7 @@ async fn hold(
         epoch: shared.connection.newest.lock().0,
         session,
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
-        links: node::links(&shared.options),
+        links: node::addresses::links(&shared.options),
         proxy_ports: node::proxy_ports(&shared.node),
         tunnel: shared.network.tunnel_report(),
     };

@@ -1,5 +1,6 @@
 //! The Node object this worker reports: labels, capacity, addresses, conditions.
 
+pub(crate) mod addresses;
 mod conditions;
 pub(crate) mod devices;
 pub mod fitness;
@@ -253,12 +254,6 @@ pub(crate) fn node(state: &State) -> Value {
         "spec": {"taints": taints},
         "status": status(state),
     })
-}
-
-/// The node's addresses with their prefix lengths, from which other workers learn whether they share a link with it.
-pub(crate) fn links(options: &crate::Options) -> Vec<String> {
-    let own = options.node.address.parse().into_iter().chain(options.node.secondary_address);
-    own.filter(|_| options.network.is_some()).filter_map(netd::network_of).map(|network| network.to_string()).collect()
 }
 
 pub(crate) fn proxy_ports(state: &State) -> Vec<u32> {
