@@ -56,9 +56,13 @@ pub(crate) fn changes_proxy(event: &Event) -> bool {
     changes_entry(event) || event.old.as_deref().map(proxy) != event.new.as_deref().map(proxy)
 }
 
-/// Whether an event about a node changes `entry_nodes`.
+/// Whether an event about a node changes `entry_nodes`, or where the node is.
 pub(crate) fn changes_entry(event: &Event) -> bool {
-    event.old.as_deref().and_then(entry_addresses) != event.new.as_deref().and_then(entry_addresses)
+    let entry = |record: &Record| {
+        let node = netplan::registration::node(&record.value());
+        Some((entry_addresses(record)?, node.is_behind_nat(), node.links))
+    };
+    event.old.as_deref().and_then(entry) != event.new.as_deref().and_then(entry)
 }
 
 pub(crate) fn is_load_balancer(record: &Record) -> bool {

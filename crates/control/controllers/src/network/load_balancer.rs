@@ -4,7 +4,6 @@
 use crate::network::{exposure, held_ports};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
-use netplan::registration::Registration;
 use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
@@ -193,6 +192,19 @@ fn node_addresses(
     Ok(addresses.filter(|address| families.contains(&network::family(*address))).collect())
 }
 
+/// The nodes that are on the networks of the most of `addresses`. If none is, a router must lead the addresses to the nodes.
+/// Another site can use the same private network, so nodes behind NAT come last.
+fn nearest<'a>(addresses: &[IpAddr], nodes: &Nodes<'a>, view: &View) -> Vec<&'a str> {
+    let rank = |name: &str| {
+        let record = view.get(&Key::new(registry::NODE, "", name))?;
+        let node = record.derived(|| netplan::registration::node(&record.value()));
+        let is_on_link = |address: &&IpAddr| node.links.iter().any(|link| link.contains(*address));
+        Some((addresses.iter().filter(is_on_link).count(), !node.is_behind_nat()))
+    };
+    let best = nodes.iter().map(|(name, _)| rank(name)).max();
+    nodes.iter().map(|(name, _)| *name).filter(|name| Some(rank(name)) == best).collect()
+}
+
 /// Keeps the announcing node while it is a candidate, because a move breaks open connections.
 fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, context: &Context, plan: &mut Plan) {
     if service::pool_addresses(old).is_empty() {
@@ -202,15 +214,8 @@ fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, co
         });
         api::set_condition(service, condition);
     }
-    // A node behind NAT is at another site than the pool, unless all nodes are.
-    let is_remote = |name: &str, addresses: &[IpAddr]| {
-        let node = context.view.get(&Key::new(registry::NODE, "", name));
-        node.and_then(|node| Registration::of(node)).is_some_and(|own| !addresses.contains(&own.identity.seen_at))
-    };
-    let are_all_remote = nodes.iter().all(|(name, addresses)| is_remote(name, addresses));
-    let names = || {
-        nodes.iter().filter(|(name, addresses)| are_all_remote || !is_remote(name, addresses)).map(|(name, _)| *name)
-    };
+    let nearest = nearest(&service::pool_addresses(service), nodes, context.view);
+    let names = || nearest.iter().copied();
     let current = names().find(|name| Some(*name) == old.annotation(ANNOUNCED_BY));
     // Rendezvous hashing spreads the Services over the nodes.
     let Some(node) = current.or_else(|| names().max_by_key(|name| Sha256::digest(format!("{} {name}", record.key))))

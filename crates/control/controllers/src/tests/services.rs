@@ -330,3 +330,18 @@ fn a_node_behind_nat_announces_an_address_only_if_no_other_can() {
     cluster.entry_node(2);
     assert_eq!(cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY), Some("n2"));
 }
+
+#[test]
+fn a_pool_address_is_announced_by_a_node_on_its_network() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "10.0.5.200-10.0.5.209"}));
+    let nodes = [1, 2, 3, 4].map(|n| cluster.entry_node(n));
+    let service = cluster.service("a", json!({"type": "LoadBalancer"}));
+    for (on_network, elsewhere) in [(2, 0), (0, 2), (3, 0), (1, 3)] {
+        for (i, links) in [(on_network, "192.0.2.1/24,10.0.5.1/24"), (elsewhere, "192.0.2.1/24")] {
+            cluster
+                .change(&nodes[i], |node| node["metadata"]["annotations"][objects::kinds::node::LINKS] = links.into());
+        }
+        let announcer = cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY).map(String::from);
+        assert_eq!(announcer.as_deref(), Some(nodes[on_network].name.as_str()));
+    }
+}
