@@ -1,6 +1,7 @@
 //! The configuration of a node's tunnel.
 
 use crate::PublicKey;
+use crate::status::Exception;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -20,6 +21,8 @@ pub struct Config {
     pub relaying: Option<Relaying>,
     /// The pod and Service networks.
     pub inner_networks: Vec<IpNet>,
+    /// The tunnel only reports these.
+    pub exceptions: Vec<Exception>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

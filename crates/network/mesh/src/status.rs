@@ -10,6 +10,50 @@ pub struct Status {
     /// The connected ones.
     pub relays: Vec<Relay>,
     pub dropped: Dropped,
+    pub exceptions: Vec<Exception>,
+}
+
+/// An address of another node that this node's pods do not reach through the tunnel.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Exception {
+    pub node: String,
+    pub address: std::net::IpAddr,
+    pub reason: Reason,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Reason {
+    BehindNat,
+    OtherNode,
+    Unproven,
+    Contested,
+    NoKey,
+}
+
+impl Reason {
+    pub fn is_dropped(self) -> bool {
+        matches!(self, Reason::Unproven | Reason::Contested | Reason::NoKey)
+    }
+
+    /// What happens to the packets for the address.
+    pub fn effect(self) -> &'static str {
+        match self {
+            Reason::OtherNode => "encrypted",
+            _ if self.is_dropped() => "dropped",
+            _ => "not encrypted",
+        }
+    }
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Reason::BehindNat => "a private address behind NAT; use the node's first InternalIP",
+            Reason::OtherNode => "another node has this address; use the node's first InternalIP",
+            Reason::Unproven => "the node has not been seen there; allow udp/51871 to it, or correct its `address`",
+            Reason::Contested => "several nodes list it; delete an outdated Node, or use the node's first InternalIP",
+            Reason::NoKey => "the node has no valid key; start its worker, or delete the Node",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! The annotation in which the masters record a node's part in the encrypted network.
 
+use crate::encryption::is_site_local;
 use crate::model::{self, TunnelIdentity};
 use mesh::{Phase, Progress};
-use objects::kinds::node::{CAPABILITY_NETWORK, Summary, internal_addresses, tunnel_addresses};
+use objects::kinds::node::{CAPABILITY_NETWORK, Summary, tunnel_addresses};
 use objects::views::Node;
 use objects::{Record, Value, ValueExt, encryption};
 use serde::{Deserialize, Serialize};
@@ -47,12 +48,13 @@ pub fn progress(node: &Record) -> Option<Progress> {
     Some(Progress { phase, is_ready: summary.ready == "True" })
 }
 
-/// The tunnel addresses of a node behind NAT, where other nodes cannot use its own. Otherwise none.
-pub fn substitute_addresses(node: &Value) -> Vec<IpAddr> {
-    match Registration::read(node) {
-        Some(own) if own.phase >= Some(Phase::Sending) && !internal_addresses(node).contains(&own.identity.seen_at) => {
-            tunnel_addresses(node)
-        }
-        _ => Vec::new(),
-    }
+/// The tunnel addresses of a node whose own addresses may not lead to it from every other node. Otherwise none.
+pub fn substitute_addresses(object: &Value) -> Vec<IpAddr> {
+    let Some(own) = Registration::read(object).filter(|own| own.phase >= Some(Phase::Sending)) else {
+        return Vec::new();
+    };
+    let node = node(object);
+    // A host at home can reach the masters over IPv6, and have a private IPv4 address.
+    let has_site = !mesh::is_private(own.identity.seen_at) && node.addresses.iter().copied().any(is_site_local);
+    if node.is_unconfirmed() || has_site { tunnel_addresses(object) } else { Vec::new() }
 }

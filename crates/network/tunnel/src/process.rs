@@ -231,6 +231,7 @@ impl Tunnel {
                 (status::Backend::Userspace, transport.peers(|key| userspace.sessions.handshake_age(key)))
             }
         };
-        Status { backend, peers, relays: transport.relays.status(), dropped: transport.dropped }
+        let exceptions = transport.config.exceptions.clone();
+        Status { backend, peers, relays: transport.relays.status(), dropped: transport.dropped, exceptions }
     }
 }

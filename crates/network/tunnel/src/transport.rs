@@ -45,7 +45,7 @@ pub(crate) struct Transport {
     pub(crate) stalled: BTreeSet<PublicKey>,
     key: PrivateKey,
     public: PublicKey,
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     /// Positions in `config.peers`.
     positions: BTreeMap<PublicKey, usize>,
     keys_by_name: BTreeMap<String, PublicKey>,

@@ -19,12 +19,7 @@ const PROBE_TIME: Duration = Duration::from_millis(3_500);
 const LISTED_MAX: usize = 5;
 
 fn is_public(address: &IpAddr) -> bool {
-    let is_private = match address {
-        // The last range is that of carrier-grade NAT, which VPNs also use.
-        IpAddr::V4(v4) => v4.is_private() || v4.is_link_local() || matches!(v4.octets(), [100, 64..128, ..]),
-        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_unicast_link_local(),
-    };
-    !(is_private || address.is_loopback() || address.is_unspecified())
+    !(mesh::is_private(*address) || address.is_loopback() || address.is_unspecified())
 }
 
 fn list(items: impl Iterator<Item: ToString>) -> Option<String> {

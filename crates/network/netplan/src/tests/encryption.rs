@@ -59,6 +59,44 @@ fn a_worker_gets_only_an_address_that_is_shown_to_be_its_own() {
     assert_eq!(addresses(&homes), "[[192.168.1.3/32], [], []]");
 }
 
+/// What `n1`, at 10.0.0.1/24, does with the addresses of one other node. It has a key unless `seen_at` is empty.
+fn handling(addresses: &[&str], links: &[&str], seen_at: &str) -> String {
+    let (mut worker, ..) = planned(Phase::Enforced, &[("10.0.0.1", "10.0.0.1")]);
+    let mut node = json!({"addresses": addresses, "links": links, "pod_cidrs": ["10.244.2.0/24"]});
+    if !seen_at.is_empty() {
+        node["tunnel"] = json!({"key": PublicKey([2; 32]), "seen_at": seen_at, "generation": 0});
+    }
+    worker.set("node/n2", node);
+    let links = [Link { name: "eth0".into(), network: "10.0.0.1/24".parse().unwrap(), mtu: 1_500 }];
+    let plan = encryption::plan(&worker.cluster, "n1", &links, &Host::default()).unwrap();
+    let tunneled = plan.config.peers.iter().flat_map(|peer| &peer.subnets[1..]).map(|host| host.addr());
+    assert!(tunneled.clone().all(|address| plan.rules.hosts.contains(&address)));
+    let mut lines = Vec::from_iter(tunneled.map(|address| format!("{address} tunneled")));
+    for exception in &plan.config.exceptions {
+        assert_eq!(plan.rules.hosts.contains(&exception.address), exception.reason.is_dropped());
+        lines.push(format!("{} {:?}", exception.address, exception.reason));
+    }
+    lines.join(", ")
+}
+
+#[test]
+fn every_address_is_tunneled_dropped_or_a_listed_private_one_behind_nat() {
+    for (addresses, links, seen_at, expected) in [
+        (&["192.0.2.2"][..], &["192.0.2.1/24"][..], "192.0.2.1", "192.0.2.1 tunneled, 192.0.2.2 Unproven"),
+        (&["10.9.0.2"], &["192.0.2.1/24"], "192.0.2.1", "192.0.2.1 tunneled, 10.9.0.2 Unproven"),
+        (&["192.168.1.2", "2001:db8::2"], &[], "192.0.2.1", "2001:db8::2 tunneled, 192.168.1.2 BehindNat"),
+        (&["192.168.1.2", "2001:db8::2"], &[], "2001:db8::2", "192.168.1.2 tunneled, 2001:db8::2 tunneled"),
+        (&["192.0.2.2"], &[], "198.51.100.1", "192.0.2.2 Unproven"),
+        // A load balancer on this node's link.
+        (&["10.0.0.2"], &[], "10.0.0.254", "10.0.0.2 Unproven"),
+        (&["10.0.0.2"], &[], "198.51.100.1", "10.0.0.2 BehindNat"),
+        // A revoked worker.
+        (&["10.0.0.2"], &[], "", "10.0.0.2 NoKey"),
+    ] {
+        assert_eq!(handling(addresses, links, seen_at), expected);
+    }
+}
+
 #[test]
 fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
     let (_, plan, _) = planned(Phase::Enforced, &[MIXED[0], MIXED[1], MIXED[1]]);

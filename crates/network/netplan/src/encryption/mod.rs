@@ -3,11 +3,17 @@
 //! A node's tunnel address is the first address of its pod subnet, as with VXLAN. A node keeps using its own address where
 //! it did before, so that the switch changes no source that a NetworkPolicy sees.
 
+mod addresses;
+
+pub use addresses::is_site_local;
+
 use crate::Cluster;
 use crate::host::{Host, Link, Route};
 use crate::model::Node;
+use addresses::{ADDRESSES_MAX, Addresses, Claim};
 use ipnet::IpNet;
 use mesh::config::{Config, Peer};
+use mesh::status::Reason;
 use mesh::subnets::Subnets;
 use mesh::{MTU_MAX, MTU_MIN, OVERHEAD_BYTES, PORT, Phase, PublicKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +24,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub const TUNNEL_MARK: u32 = 0x400;
 /// The bit of the connection mark that means "the source translation survives a change of the route".
 pub const PINNED_MARK: u32 = 0x100;
-/// A worker has at most one address in each family.
-const ADDRESSES_MAX: usize = 2;
 
 /// What the nftables rules depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,7 +31,7 @@ pub struct Rules {
     pub phase: Phase,
     /// The source address of this node's own and translated connections, for each subnet and address of another node.
     pub sources: BTreeMap<IpNet, IpAddr>,
-    /// The addresses of other nodes that pods and Services reach through the tunnel.
+    /// The addresses of other nodes that pods and Services reach through the tunnel, or not at all.
     pub hosts: BTreeSet<IpAddr>,
     /// The addresses of this node that the host has.
     pub own: Vec<IpAddr>,
@@ -42,32 +46,12 @@ pub struct Plan {
     pub problems: Vec<String>,
 }
 
-/// The evidence that an address belongs to a node, from weakest to strongest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Evidence {
-    /// The node is behind the same NAT as this one, or has two addresses on this node's links.
-    Neighbour,
-    /// The masters have seen the node at its address of the other family.
-    OtherFamily,
-    Seen,
-}
-
-#[derive(Clone, Copy)]
-struct Claim<'a> {
-    evidence: Evidence,
-    /// `None` if several nodes have the same evidence.
-    node: Option<&'a str>,
-}
-
 struct Inputs<'a> {
     cluster: &'a Cluster,
     name: &'a str,
     own: &'a Node,
     links: &'a [Link],
-}
-
-fn is_behind_nat(node: &Node) -> bool {
-    node.tunnel.is_some_and(|identity| !node.addresses.contains(&identity.seen_at))
+    phase: Phase,
 }
 
 fn in_family(addresses: &[IpAddr], like: IpAddr) -> Option<IpAddr> {
@@ -79,40 +63,7 @@ fn endpoints(node: &Node) -> Vec<SocketAddr> {
     BTreeSet::from_iter(addresses).into_iter().map(|address| (address, PORT).into()).collect()
 }
 
-impl<'a> Inputs<'a> {
-    fn evidence(&self, node: &Node, address: IpAddr) -> Option<Evidence> {
-        let Some(seen_at) = node.tunnel.map(|identity| identity.seen_at) else {
-            // The node is about to publish its key, and nothing is sent through the tunnel yet.
-            return (self.cluster.settings.encryption.phase == Phase::Accepting).then_some(Evidence::Seen);
-        };
-        if address == seen_at {
-            return Some(Evidence::Seen);
-        }
-        if !is_behind_nat(node) {
-            return (address.is_ipv4() != seen_at.is_ipv4()).then_some(Evidence::OtherFamily);
-        }
-        let link_of = |address: IpAddr| self.links.iter().position(|link| link.network.contains(&address));
-        let has_two_links = link_of(seen_at).zip(link_of(address)).is_some_and(|(one, other)| one != other);
-        let shares_nat = self.own.tunnel.is_some_and(|own| own.seen_at == seen_at);
-        (shares_nat || has_two_links).then_some(Evidence::Neighbour)
-    }
-
-    /// A worker can report any address, and a private one means nothing at another site.
-    fn claims(&self, config: &Config) -> BTreeMap<IpAddr, Claim<'a>> {
-        let mut claims: BTreeMap<IpAddr, Claim> = BTreeMap::new();
-        for (name, node) in &self.cluster.nodes {
-            for address in node.addresses.iter().take(ADDRESSES_MAX).filter(|address| config.is_outer(**address)) {
-                let Some(evidence) = self.evidence(node, *address) else { continue };
-                match claims.get_mut(address) {
-                    Some(other) if other.evidence > evidence => {}
-                    Some(other) if other.evidence == evidence => other.node = None,
-                    _ => drop(claims.insert(*address, Claim { evidence, node: Some(name) })),
-                }
-            }
-        }
-        claims
-    }
-
+impl Inputs<'_> {
     fn has_address(&self, address: IpAddr) -> bool {
         self.links.iter().any(|link| link.network.addr() == address)
     }
@@ -138,34 +89,53 @@ impl<'a> Inputs<'a> {
         config
     }
 
-    fn add_peers(&self, plain: &Host, plan: &mut Plan) {
-        let claims = self.claims(&plan.config);
-        let is_owner = |name: &str, address: &IpAddr| claims.get(address).is_some_and(|claim| claim.node == Some(name));
-        let (mut taken, mut keys) = (Subnets::default(), BTreeSet::from_iter(self.own.tunnel.map(|own| own.key)));
-        for subnet in &self.own.pod_cidrs {
-            taken.insert(*subnet, ());
-        }
-        for (address, claim) in claims.iter().filter(|(address, _)| !self.has_address(**address)) {
-            plan.rules.hosts.insert(*address);
-            if claim.node.is_none() && plan.rules.phase >= Phase::Sending {
+    /// Returns the tunneled addresses of each node, this one included.
+    fn add_hosts(&self, plan: &mut Plan) -> BTreeMap<&str, Vec<IpAddr>> {
+        let Addresses { claims, exceptions } = self.addresses(&plan.config);
+        let contested = exceptions.iter().filter(|exception| exception.reason == Reason::Contested);
+        // Nodes behind NAT have their tunnel addresses.
+        let is_needed = |name: &str| self.cluster.nodes.get(name).is_some_and(|node| !node.is_unconfirmed());
+        for address in BTreeSet::from_iter(contested.filter(|one| is_needed(&one.node)).map(|one| one.address)) {
+            if self.phase >= Phase::Sending {
                 plan.problems.push(format!(
                     "several Nodes have the address {address}, so pods cannot reach it; delete the outdated Node"
                 ));
             }
         }
+        plan.config.exceptions = exceptions;
+        let mut owned = BTreeMap::<&str, Vec<IpAddr>>::new();
+        for (address, claim) in claims {
+            if let Claim::Tunneled(owner) = claim {
+                owned.entry(owner).or_default().push(address);
+            }
+            if !self.has_address(address) {
+                plan.rules.hosts.insert(address);
+            }
+        }
+        owned
+    }
+
+    fn add_peers(&self, plain: &Host, plan: &mut Plan) {
+        let owned = self.add_hosts(plan);
+        let owned_by = |name: &str| owned.get(name).map_or(&[][..], Vec::as_slice);
+        let (mut taken, mut keys) = (Subnets::default(), BTreeSet::from_iter(self.own.tunnel.map(|own| own.key)));
+        for subnet in &self.own.pod_cidrs {
+            taken.insert(*subnet, ());
+        }
         for (name, node) in self.cluster.nodes.iter().filter(|(name, _)| *name != self.name) {
-            let hosts = node.addresses.iter().filter(|address| is_owner(name, address) && !self.has_address(**address));
+            let hosts = owned_by(name).iter().filter(|address| !self.has_address(**address));
             let mut subnets = Vec::new();
             for subnet in node.pod_cidrs.iter().map(IpNet::trunc).chain(hosts.copied().map(IpNet::from)) {
                 if !taken.insert(subnet, ()) {
                     continue;
                 }
                 subnets.push(subnet);
-                let is_direct = !is_behind_nat(self.own)
-                    && !is_behind_nat(node)
+                // A peer of feature level 5 accepts this node's own address under the same condition.
+                let is_direct = !self.own.is_unconfirmed()
+                    && !node.is_unconfirmed()
                     && plain.routes.get(&subnet) != Some(&Route::Tunnel);
                 let source = match in_family(&plan.rules.own, subnet.addr()) {
-                    Some(own) if is_direct && is_owner(self.name, &own) => Some(own),
+                    Some(own) if is_direct && owned_by(self.name).contains(&own) => Some(own),
                     _ => in_family(&plan.tunnel_addresses, subnet.addr()),
                 };
                 plan.rules.sources.extend(source.map(|source| (subnet, source)));
@@ -192,7 +162,7 @@ pub fn plan(cluster: &Cluster, name: &str, links: &[Link], plain: &Host) -> Opti
     if phase == Phase::Off {
         return None;
     }
-    let inputs = Inputs { cluster, name, own, links };
+    let inputs = Inputs { cluster, name, own, links, phase };
     let present = own.addresses.iter().copied().filter(|address| inputs.has_address(*address)).collect();
     let mut plan = Plan {
         rules: Rules { phase, own: present, ..Rules::default() },
