@@ -35,6 +35,8 @@ pub struct Peer {
     pub endpoints: Vec<SocketAddr>,
     /// The peer's certificates of earlier generations are revoked.
     pub generation: u64,
+    /// The addresses that it lists, and that need a proof before they are tunneled.
+    pub unproven: Vec<IpAddr>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

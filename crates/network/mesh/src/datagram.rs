@@ -32,6 +32,15 @@ pub enum Datagram {
         nonce: u64,
         address: SocketAddr,
     },
+    /// See `proofs`. Both have a tag, as a probe does.
+    Challenge {
+        sender: [u8; 32],
+        nonce: u64,
+    },
+    Proof {
+        sender: [u8; 32],
+        nonce: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

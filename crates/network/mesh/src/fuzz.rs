@@ -39,6 +39,7 @@ fn datagrams() {
             probe: Probe::Ping { id, has_traffic: true, candidates: vec![address; 12] },
         },
         Datagram::Probe { sender: [1; 32], probe: Probe::Pong { ping: id, instance: 3 } },
+        Datagram::Challenge { sender: [1; 32], nonce: 2 },
         Datagram::Reflect { ticket: 1, nonce: 2 },
         Datagram::Reflected { nonce: 2, address },
     ];

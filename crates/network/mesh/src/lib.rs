@@ -10,6 +10,7 @@ mod fuzz;
 mod key;
 pub mod paths;
 mod phase;
+pub mod proofs;
 pub mod status;
 pub mod subnets;
 

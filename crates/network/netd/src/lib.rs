@@ -113,6 +113,7 @@ impl Daemon {
                 ..Default::default()
             },
             edge: None,
+            encryption: encryption::Encryption::new(report, &options.run_dir),
             options,
             node,
             planner: Planner::default(),
@@ -125,7 +126,6 @@ impl Daemon {
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
-            encryption: encryption::Encryption::new(report),
             masters: Vec::new(),
             blocked_dns: None,
         }
@@ -164,7 +164,7 @@ impl Daemon {
         self.masters = masters;
     }
 
-    /// Returns when the tunnel process has failed or has measured another MTU.
+    /// Returns when the tunnel process has failed or has new findings.
     pub fn tunnel_changed(&self) -> impl Future<Output = encryption::Change> + use<> {
         self.encryption.next_change(&self.options)
     }

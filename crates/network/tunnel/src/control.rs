@@ -10,8 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -36,10 +37,19 @@ pub struct Settings {
     pub config: Config,
 }
 
+/// What the tunnel process has learned that changes the node's plan.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Findings {
+    /// The peers whose paths have a smaller MTU than the device.
+    pub mtus: BTreeMap<PublicKey, u16>,
+    /// Those of the configuration's unproven addresses that lead to their peers, with the peers' names.
+    pub proven: BTreeSet<(String, IpAddr)>,
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     Apply(Box<Settings>),
-    ReducedMtus,
+    Findings,
     Status,
     /// Checks the paths to all peers, as if there were traffic.
     Activate,
@@ -75,9 +85,8 @@ impl Process<'_> {
         self.call(Request::Apply(Box::new(settings))).await
     }
 
-    /// The peers whose paths have a smaller MTU than the device.
-    pub async fn reduced_mtus(self) -> io::Result<BTreeMap<PublicKey, u16>> {
-        self.call(Request::ReducedMtus).await
+    pub async fn findings(self) -> io::Result<Findings> {
+        self.call(Request::Findings).await
     }
 
     pub async fn status(self) -> io::Result<Status> {

@@ -203,7 +203,7 @@ impl Tunnel {
     async fn respond(&mut self, request: Request) -> io::Result<Value> {
         Ok(match request {
             Request::Apply(settings) => to_value(self.configure(*settings).await?)?,
-            Request::ReducedMtus => to_value(self.transport.reduced_mtus())?,
+            Request::Findings => to_value(self.transport.findings())?,
             Request::Status => to_value(self.status())?,
             Request::Activate => {
                 self.transport.activate_all();

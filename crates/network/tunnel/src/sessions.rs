@@ -274,7 +274,8 @@ mod tests {
                 let (mut sessions, subnets) =
                     (Sessions::new(&keys[i]), vec![format!("10.0.{}.0/24", 1 - i).parse().unwrap()]);
                 let key = keys[1 - i].public();
-                sessions.configure(&[Peer { name: String::new(), key, subnets, endpoints: Vec::new(), generation: 0 }]);
+                let (endpoints, unproven) = (Vec::new(), Vec::new());
+                sessions.configure(&[Peer { name: String::new(), key, subnets, endpoints, generation: 0, unproven }]);
                 sessions
             });
             Pair { nodes, dropped: Dropped::default(), captured: Vec::new() }

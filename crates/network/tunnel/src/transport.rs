@@ -2,6 +2,7 @@
 
 use crate::Batch;
 use crate::backlog::Backlog;
+use crate::control::Findings;
 use crate::keys::PrivateKey;
 use crate::relays::Relays;
 use crate::socket::{Port, socket_address};
@@ -10,6 +11,7 @@ use mesh::config::{Config, Peer};
 use mesh::datagram::{CANDIDATES_MAX, Datagram, Probe, Receipt};
 use mesh::frame::Header;
 use mesh::paths::{Chosen, Counters, Local, Outgoing, Path, Paths, Received};
+use mesh::proofs::{Challenge, Proofs};
 use mesh::status::{self, Dropped, PathState};
 use mesh::{MTU_MIN, PORT, PublicKey, WIREGUARD_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +54,7 @@ pub(crate) struct Transport {
     contacts: BTreeMap<PublicKey, Contact>,
     /// The last measurement for each peer. It also holds while the peer is idle or relayed.
     mtus: BTreeMap<PublicKey, u16>,
+    proofs: Proofs,
     local: Local,
     interfaces: Vec<SocketAddr>,
     next_discovery: Duration,
@@ -74,6 +77,7 @@ impl Transport {
             keys_by_name: BTreeMap::new(),
             contacts: BTreeMap::new(),
             mtus: BTreeMap::new(),
+            proofs: Proofs::default(),
             local: Local::default(),
             interfaces: Vec::new(),
             next_discovery: Duration::ZERO,
@@ -94,6 +98,8 @@ impl Transport {
         for peer in &config.peers {
             self.contacts.entry(peer.key).and_modify(|contact| contact.peer = peer.clone());
         }
+        self.proofs.configure(&config.peers, rand::random);
+        self.send_challenges();
     }
 
     pub(crate) fn key_of(&self, name: &str) -> Option<PublicKey> {
@@ -142,6 +148,7 @@ impl Transport {
         let was_idle = now >= contact.paths.active_until();
         contact.paths.note_traffic(now);
         if was_idle {
+            self.proofs.hurry(key);
             self.poll(key);
         }
     }
@@ -190,6 +197,20 @@ impl Transport {
         tracing::trace!(peer = contact.peer.name, ?path, mtu, is_sent, "probe");
     }
 
+    /// Sends a datagram with the tag that a peer checks.
+    fn send_signed(&mut self, key: PublicKey, address: SocketAddr, datagram: &Datagram) {
+        let Some(contact) = self.contact(key) else { return };
+        let mut bytes = datagram.encode(0);
+        bytes.extend_from_slice(hmac::sign(&contact.probe_key, &bytes).as_ref());
+        self.send_to(address, &bytes);
+    }
+
+    fn send_challenges(&mut self) {
+        for Challenge { peer, address, nonce } in self.proofs.poll(self.now) {
+            self.send_signed(peer, (address, PORT).into(), &Datagram::Challenge { sender: self.public.0, nonce });
+        }
+    }
+
     /// Sends a datagram that belongs to no peer's path.
     pub(crate) fn send_to(&self, address: SocketAddr, datagram: &[u8]) {
         if let Err(error) = self.port.send(address, Batch::single(datagram)) {
@@ -208,23 +229,42 @@ impl Transport {
                 Some(response) => self.send_to(source, &response),
                 None => self.dropped.unauthenticated += 1,
             },
+            (Ok(Datagram::Challenge { sender, nonce }), Path::Direct(source)) => {
+                if self.config.is_outer(source.ip()) && self.authenticate(PublicKey(sender), bytes).is_some() {
+                    self.send_signed(PublicKey(sender), source, &Datagram::Proof { sender: self.public.0, nonce });
+                }
+            }
+            (Ok(Datagram::Proof { sender, nonce }), Path::Direct(_)) => {
+                if self.authenticate(PublicKey(sender), bytes).is_some() {
+                    self.proofs.receive(PublicKey(sender), nonce);
+                }
+            }
             _ => self.dropped.malformed += 1,
         }
     }
 
-    fn receive_probe(&mut self, from: Path, sender: PublicKey, probe: Probe, bytes: &[u8]) {
+    /// Returns a datagram without its tag, if a peer has sent it.
+    fn authenticate<'a>(&mut self, sender: PublicKey, bytes: &'a [u8]) -> Option<&'a [u8]> {
         // A peer can have this node's private address.
         if sender == self.public {
-            return;
+            return None;
         }
-        let (now, (signed, tag)) = (self.now, bytes.split_at(bytes.len().saturating_sub(TAG_BYTES)));
-        let contact = self.contact(sender).filter(|contact| hmac::verify(&contact.probe_key, signed, tag).is_ok());
-        match contact.map(|contact| contact.paths.receive(now, from, probe, Receipt::parse(signed))) {
-            None => return self.dropped.unauthenticated += 1,
-            Some(Received::Replayed) => return self.dropped.replayed += 1,
-            Some(Received::Respond(pong)) => self.send_probe(sender, pong),
-            Some(Received::PeerRestarted) => self.restarted.extend([sender]),
-            Some(Received::Confirmed) => {}
+        let (signed, tag) = bytes.split_at(bytes.len().saturating_sub(TAG_BYTES));
+        if self.contact(sender).is_none_or(|contact| hmac::verify(&contact.probe_key, signed, tag).is_err()) {
+            self.dropped.unauthenticated += 1;
+            return None;
+        }
+        Some(signed)
+    }
+
+    fn receive_probe(&mut self, from: Path, sender: PublicKey, probe: Probe, bytes: &[u8]) {
+        let Some(signed) = self.authenticate(sender, bytes) else { return };
+        let Some(contact) = self.contacts.get_mut(&sender) else { return };
+        match contact.paths.receive(self.now, from, probe, Receipt::parse(signed)) {
+            Received::Replayed => return self.dropped.replayed += 1,
+            Received::Respond(pong) => self.send_probe(sender, pong),
+            Received::PeerRestarted => self.restarted.extend([sender]),
+            Received::Confirmed => {}
         }
         self.poll(sender);
     }
@@ -251,6 +291,7 @@ impl Transport {
         if self.is_active() && self.now >= self.next_discovery {
             self.discover();
         }
+        self.send_challenges();
         self.local.relays = self.relays.prune();
         let public = BTreeSet::from_iter(self.relays.public_endpoints());
         let private = self.interfaces.iter().filter(|address| !public.contains(address));
@@ -274,9 +315,13 @@ impl Transport {
         }
     }
 
-    /// The peers whose paths have a smaller MTU than the device.
-    pub(crate) fn reduced_mtus(&self) -> BTreeMap<PublicKey, u16> {
-        self.mtus.iter().filter(|(_, mtu)| **mtu < self.config.mtu).map(|(key, mtu)| (*key, *mtu)).collect()
+    pub(crate) fn findings(&self) -> Findings {
+        let reduced = self.mtus.iter().filter(|(_, mtu)| **mtu < self.config.mtu);
+        let named = |proof: Challenge| Some((self.contacts.get(&proof.peer)?.peer.name.clone(), proof.address));
+        Findings {
+            mtus: reduced.map(|(key, mtu)| (*key, *mtu)).collect(),
+            proven: self.proofs.proven().filter_map(named).collect(),
+        }
     }
 
     pub(crate) fn peers(&self, handshake_age: impl Fn(PublicKey) -> Option<Duration>) -> Vec<status::Peer> {

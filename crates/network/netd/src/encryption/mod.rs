@@ -2,21 +2,21 @@
 
 mod device;
 mod pin;
+mod proofs;
 
 use crate::host::has_interface;
 use crate::{Error, Options, failed};
 use mesh::{DEVICE, Phase, PublicKey};
 use netplan::Cluster;
-use netplan::encryption::{Plan, Rules};
+use netplan::encryption::{Known, Plan, Rules};
 use netplan::host::{Host, Link};
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::watch;
-use tunnel::control::{Process, Settings};
+use tunnel::control::{Findings, Process, Settings};
 use tunnel::keys::{self, Keys};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -52,8 +52,8 @@ fn store(data_dir: &Path, keys: &Keys) -> io::Result<()> {
     std::fs::rename(temporary, data_dir.join(keys::FILE))
 }
 
-/// A new result of the tunnel process: the reduced MTUs of its paths, or its failure.
-pub struct Change(io::Result<BTreeMap<PublicKey, u16>>);
+/// A new result of the tunnel process: its findings, or its failure.
+pub struct Change(io::Result<Findings>);
 
 pub(crate) struct Encryption {
     report: watch::Sender<Report>,
@@ -63,16 +63,18 @@ pub(crate) struct Encryption {
     pub(crate) rules: Option<Arc<Rules>>,
     /// What the tunnel process has.
     applied: Option<Settings>,
-    mtus: BTreeMap<PublicKey, u16>,
+    findings: Findings,
+    known: Known,
+    stored_proofs: proofs::Proven,
     has_pinned: bool,
     /// Checks are due at multiples of `CHECK_EVERY` from this time, so that frequent updates do not postpone them.
     started: Instant,
 }
 
 impl Encryption {
-    pub(crate) fn new(report: watch::Sender<Report>) -> Encryption {
+    pub(crate) fn new(report: watch::Sender<Report>, run_dir: &Path) -> Encryption {
         let keys = report.borrow().keys.clone();
-        let stored = keys.clone();
+        let (stored, stored_proofs) = (keys.clone(), proofs::load(run_dir));
         Encryption {
             report,
             keys,
@@ -80,7 +82,9 @@ impl Encryption {
             plan: None,
             rules: None,
             applied: None,
-            mtus: BTreeMap::new(),
+            findings: Findings::default(),
+            known: Known { proven: stored_proofs.clone() },
+            stored_proofs,
             has_pinned: false,
             started: Instant::now(),
         }
@@ -88,11 +92,15 @@ impl Encryption {
 
     /// Turns a plain host plan into that of the cluster's phase. `masters` are their relays.
     pub(crate) fn plan(&mut self, cluster: &Cluster, node: &str, links: &[Link], masters: &[String], host: &mut Host) {
-        self.plan = netplan::encryption::plan(cluster, node, links, host);
+        self.known.proven.extend(self.findings.proven.iter().cloned());
+        self.known.proven.retain(|(name, address)| {
+            cluster.nodes.get(name.as_str()).is_some_and(|listed| listed.addresses.contains(address))
+        });
+        self.plan = netplan::encryption::plan(cluster, node, links, &self.known, host);
         self.rules = self.plan.as_ref().map(|plan| Arc::new(plan.rules.clone()));
         let Some(plan) = &mut self.plan else { return };
         plan.config.relays.extend_from_slice(masters);
-        plan.reroute(cluster, &self.mtus, host);
+        plan.reroute(cluster, &self.findings.mtus, host);
         if let Some(own) = cluster.nodes.get(node).and_then(|own| own.tunnel) {
             let now_ms = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64);
             self.keys.advance(own.key, &cluster.settings.encryption.key_rotation, now_ms);
@@ -113,7 +121,7 @@ impl Encryption {
             process.stop().await.map_err(failed("stop the tunnel process"))?;
         }
         let settings = Settings { key, data_dir, backend: device::create().await?, config: plan.config.clone() };
-        if self.applied.take().as_ref() != Some(&settings) || process.reduced_mtus().await.is_err() {
+        if self.applied.take().as_ref() != Some(&settings) || process.findings().await.is_err() {
             process.start().await.map_err(failed("start the tunnel process"))?;
             let result = process.apply(settings.clone()).await;
             if result.is_err() {
@@ -126,7 +134,7 @@ impl Encryption {
         } else {
             self.applied = Some(settings);
         }
-        device::configure(plan, links, &self.mtus).await
+        device::configure(plan, links, &self.findings.mtus).await
     }
 
     /// Runs after the rules are in effect, and before the routes move.
@@ -148,6 +156,12 @@ impl Encryption {
             Process(&options.run_dir).stop().await.map_err(failed("stop the tunnel process"))?;
             device::remove().await?;
         }
+        if self.stored_proofs != self.known.proven {
+            match proofs::store(&options.run_dir, &self.known.proven).await {
+                Ok(()) => self.stored_proofs = self.known.proven.clone(),
+                Err(error) => tracing::warn!(%error, "cannot store the proven addresses of other nodes"),
+            }
+        }
         let mut result = Ok(());
         if self.stored != self.keys {
             let (data_dir, keys) = (options.data_dir.clone(), self.keys.clone());
@@ -164,7 +178,7 @@ impl Encryption {
     }
 
     pub(crate) fn next_change(&self, options: &Options) -> impl Future<Output = Change> + use<> {
-        let (run_dir, known, is_on) = (options.run_dir.clone(), self.mtus.clone(), self.plan.is_some());
+        let (run_dir, known, is_on) = (options.run_dir.clone(), self.findings.clone(), self.plan.is_some());
         let started = self.started;
         async move {
             if !is_on {
@@ -172,7 +186,7 @@ impl Encryption {
             }
             loop {
                 tokio::time::sleep(CHECK_EVERY - Duration::new(0, started.elapsed().subsec_nanos())).await;
-                let found = Process(&run_dir).reduced_mtus().await;
+                let found = Process(&run_dir).findings().await;
                 if found.as_ref().ok() != Some(&known) {
                     return Change(found);
                 }
@@ -182,7 +196,7 @@ impl Encryption {
 
     pub(crate) fn accept(&mut self, Change(found): Change) {
         match found {
-            Ok(mtus) => self.mtus = mtus,
+            Ok(findings) => self.findings = findings,
             Err(_) => self.applied = None,
         }
     }

@@ -22,6 +22,8 @@ enum Evidence {
     /// The masters see the node in the other family, so they cannot check this address.
     OtherFamily,
     Seen,
+    /// The node has responded to a challenge that this node sent to the address.
+    Proven,
 }
 
 /// What this node does with one address.
@@ -59,11 +61,14 @@ impl<'a> Inputs<'a> {
     }
 
     /// For an `InternalIP`.
-    fn evidence(&self, node: &Node, address: IpAddr) -> Result<Evidence, Reason> {
+    fn evidence(&self, name: &str, node: &Node, address: IpAddr) -> Result<Evidence, Reason> {
         let Some(seen_at) = node.tunnel.map(|identity| identity.seen_at) else {
             // The node is about to publish its key, and nothing is sent through the tunnel yet.
             return if self.phase == Phase::Accepting { Ok(Evidence::Seen) } else { Err(Reason::NoKey) };
         };
+        if self.known.proven.contains(&(name.into(), address)) {
+            return Ok(Evidence::Proven);
+        }
         let is_ambiguous = node.is_behind_nat() && is_site_local(address);
         if address == seen_at {
             return Ok(Evidence::Seen);
@@ -97,7 +102,10 @@ impl<'a> Inputs<'a> {
                 }
             }
             own.extend(
-                node.addresses.iter().take(ADDRESSES_MAX).map(|address| (*address, self.evidence(node, *address))),
+                node.addresses
+                    .iter()
+                    .take(ADDRESSES_MAX)
+                    .map(|address| (*address, self.evidence(name, node, *address))),
             );
             for (address, evidence) in own.into_iter().filter(|(address, _)| config.is_outer(*address)) {
                 listings.entry(address).or_default().push(Listing { name, evidence });

@@ -46,11 +46,19 @@ pub struct Plan {
     pub problems: Vec<String>,
 }
 
+/// What only this node knows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Known {
+    /// The addresses at which other nodes, by name, have responded to this node's challenges.
+    pub proven: BTreeSet<(String, IpAddr)>,
+}
+
 struct Inputs<'a> {
     cluster: &'a Cluster,
     name: &'a str,
     own: &'a Node,
     links: &'a [Link],
+    known: &'a Known,
     phase: Phase,
 }
 
@@ -118,6 +126,10 @@ impl Inputs<'_> {
     fn add_peers(&self, plain: &Host, plan: &mut Plan) {
         let owned = self.add_hosts(plan);
         let owned_by = |name: &str| owned.get(name).map_or(&[][..], Vec::as_slice);
+        let mut unproven = BTreeMap::<String, Vec<IpAddr>>::new();
+        for exception in &plan.config.exceptions {
+            unproven.entry(exception.node.clone()).or_default().push(exception.address);
+        }
         let (mut taken, mut keys) = (Subnets::default(), BTreeSet::from_iter(self.own.tunnel.map(|own| own.key)));
         for subnet in &self.own.pod_cidrs {
             taken.insert(*subnet, ());
@@ -150,6 +162,7 @@ impl Inputs<'_> {
                     subnets,
                     endpoints: endpoints(node),
                     generation,
+                    unproven: unproven.remove(name.as_str()).unwrap_or_default(),
                 });
             }
         }
@@ -157,12 +170,12 @@ impl Inputs<'_> {
 }
 
 /// `None` while encryption is off. `plain` is the result of `host::plan`.
-pub fn plan(cluster: &Cluster, name: &str, links: &[Link], plain: &Host) -> Option<Plan> {
+pub fn plan(cluster: &Cluster, name: &str, links: &[Link], known: &Known, plain: &Host) -> Option<Plan> {
     let (phase, own) = (cluster.settings.encryption.phase, cluster.nodes.get(name)?);
     if phase == Phase::Off {
         return None;
     }
-    let inputs = Inputs { cluster, name, own, links, phase };
+    let inputs = Inputs { cluster, name, own, links, known, phase };
     let present = own.addresses.iter().copied().filter(|address| inputs.has_address(*address)).collect();
     let mut plan = Plan {
         rules: Rules { phase, own: present, ..Rules::default() },

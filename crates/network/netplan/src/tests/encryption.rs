@@ -1,7 +1,7 @@
 //! The peers and routes of the encrypted network.
 
 use super::Worker;
-use crate::encryption::{self, Plan};
+use crate::encryption::{self, Known, Plan};
 use crate::host::{self, Host, Link};
 use expect_test::expect;
 use mesh::{Phase, PublicKey};
@@ -18,7 +18,7 @@ fn planned(phase: Phase, nodes: &[(&str, &str)]) -> (Worker, Plan, Host) {
     }
     let links = [Link { name: "eth0".into(), network: format!("{}/24", nodes[0].0).parse().unwrap(), mtu: 1_500 }];
     let mut host = host::plan(&worker.cluster, "n1", &links);
-    let plan = encryption::plan(&worker.cluster, "n1", &links, &host).unwrap();
+    let plan = encryption::plan(&worker.cluster, "n1", &links, &Known::default(), &host).unwrap();
     plan.reroute(&worker.cluster, &[(PublicKey([3; 32]), 1_320)].into(), &mut host);
     (worker, plan, host)
 }
@@ -61,6 +61,10 @@ fn a_worker_gets_only_an_address_that_is_shown_to_be_its_own() {
 
 /// What `n1`, at 10.0.0.1/24, does with the addresses of one other node. It has a key unless `seen_at` is empty.
 fn handling(addresses: &[&str], links: &[&str], seen_at: &str) -> String {
+    handling_with(addresses, links, seen_at, &Known::default())
+}
+
+fn handling_with(addresses: &[&str], links: &[&str], seen_at: &str, known: &Known) -> String {
     let (mut worker, ..) = planned(Phase::Enforced, &[("10.0.0.1", "10.0.0.1")]);
     let mut node = json!({"addresses": addresses, "links": links, "pod_cidrs": ["10.244.2.0/24"]});
     if !seen_at.is_empty() {
@@ -68,7 +72,7 @@ fn handling(addresses: &[&str], links: &[&str], seen_at: &str) -> String {
     }
     worker.set("node/n2", node);
     let links = [Link { name: "eth0".into(), network: "10.0.0.1/24".parse().unwrap(), mtu: 1_500 }];
-    let plan = encryption::plan(&worker.cluster, "n1", &links, &Host::default()).unwrap();
+    let plan = encryption::plan(&worker.cluster, "n1", &links, known, &Host::default()).unwrap();
     let tunneled = plan.config.peers.iter().flat_map(|peer| &peer.subnets[1..]).map(|host| host.addr());
     assert!(tunneled.clone().all(|address| plan.rules.hosts.contains(&address)));
     let mut lines = Vec::from_iter(tunneled.map(|address| format!("{address} tunneled")));
@@ -95,6 +99,25 @@ fn every_address_is_tunneled_dropped_or_a_listed_private_one_behind_nat() {
     ] {
         assert_eq!(handling(addresses, links, seen_at), expected);
     }
+}
+
+#[test]
+fn a_proof_puts_an_address_into_the_tunnel_unless_the_node_has_no_key() {
+    for (name, address, seen_at, expected) in [
+        ("n2", "10.0.0.2", "198.51.100.1", "tunneled"),
+        ("n2", "192.0.2.2", "198.51.100.1", "tunneled"),
+        ("n3", "192.0.2.2", "198.51.100.1", "Unproven"),
+        ("n2", "10.0.0.2", "", "NoKey"),
+    ] {
+        let mut known = Known::default();
+        known.proven.insert((name.into(), address.parse().unwrap()));
+        assert_eq!(handling_with(&[address], &[], seen_at, &known), format!("{address} {expected}"));
+    }
+    let (_, plan, _) = planned(Phase::Accepting, &MIXED);
+    assert_eq!(
+        format!("{:?}", Vec::from_iter(plan.config.peers.iter().map(|peer| &peer.unproven))),
+        "[[], [192.168.1.2]]"
+    );
 }
 
 #[test]

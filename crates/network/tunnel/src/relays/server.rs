@@ -88,7 +88,14 @@ mod tests {
     #[test]
     fn only_current_certificates_of_peers_are_admitted() {
         let key = mesh::PublicKey([1; 32]);
-        let peer = Peer { name: "a".into(), key, subnets: Vec::new(), endpoints: Vec::new(), generation: 2 };
+        let peer = Peer {
+            name: "a".into(),
+            key,
+            subnets: Vec::new(),
+            endpoints: Vec::new(),
+            generation: 2,
+            unproven: Vec::new(),
+        };
         let config = Config { peers: vec![peer], relaying: Some(Relaying::default()), ..Config::default() };
         let admitted = [("a", 2), ("a", 1), ("b", 2)].map(|(name, n)| access(&config, name, n) != Access::Denied);
         assert_eq!(admitted, [true, false, false]);
