@@ -24,6 +24,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub const TUNNEL_MARK: u32 = 0x400;
 /// The bit of the connection mark that means "the source translation survives a change of the route".
 pub const PINNED_MARK: u32 = 0x100;
+/// The bit of the connection mark that means "another host has sent this in plain text, so none of its pods is the client".
+pub const HOST_MARK: u32 = 0x80;
 
 /// What the nftables rules depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,8 +35,12 @@ pub struct Rules {
     pub sources: BTreeMap<IpNet, IpAddr>,
     /// The addresses of other nodes that pods and Services reach through the tunnel, or not at all.
     pub hosts: BTreeSet<IpAddr>,
+    /// Those of `hosts` whose nodes have a key, and so follow the phases.
+    pub peers: BTreeSet<IpAddr>,
     /// The addresses of this node that the host has.
     pub own: Vec<IpAddr>,
+    /// The addresses that other nodes can tunnel to this one.
+    pub reachable_at: BTreeSet<IpAddr>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -116,10 +122,15 @@ impl Inputs<'_> {
             if let Claim::Tunneled(owner) = claim {
                 owned.entry(owner).or_default().push(address);
             }
-            if !self.has_address(address) {
-                plan.rules.hosts.insert(address);
+            if self.has_address(address) {
+                continue;
+            }
+            plan.rules.hosts.insert(address);
+            if claim != (Claim::Dropped { has_key: false }) {
+                plan.rules.peers.insert(address);
             }
         }
+        plan.rules.reachable_at = owned.get(self.name).into_iter().flatten().chain(&plan.rules.own).copied().collect();
         owned
     }
 

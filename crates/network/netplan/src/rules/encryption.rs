@@ -5,7 +5,7 @@
 use super::proxy_peer::PROXY_MARK;
 use super::{Context, SERVICE_MARK, of_family, outside};
 use crate::BRIDGE;
-use crate::encryption::{PINNED_MARK, Rules, TUNNEL_MARK};
+use crate::encryption::{HOST_MARK, PINNED_MARK, Rules, TUNNEL_MARK};
 use crate::nft::{Family, Items};
 use mesh::{DEVICE, Phase};
 
@@ -16,9 +16,11 @@ pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     for (destination, source) in rules.sources.iter().filter(|(_, source)| Family::of(**source) == f) {
         items.element(f, "wg_sources", destination, source);
     }
-    items.set(f, "wg_hosts", format!("type {address}"));
-    for host in rules.hosts.iter().filter(|host| Family::of(**host) == f) {
-        items.element(f, "wg_hosts", host, "");
+    for (name, hosts) in [("wg_hosts", &rules.hosts), ("wg_peers", &rules.peers), ("wg_own", &rules.reachable_at)] {
+        items.set(f, name, format!("type {address}"));
+        for host in hosts.iter().filter(|host| Family::of(**host) == f) {
+            items.element(f, name, host, "");
+        }
     }
     translate(context, rules, f, items);
     route(context, rules, f, items);
@@ -75,12 +77,18 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
             encrypted.push(format!("{f} saddr {own} ct direction original"));
         }
     }
+    if rules.phase == Phase::Enforced {
+        // A masqueraded connection from before the switch looks like a host's own until its client sends again.
+        let is_unknown = format!("ct direction reply ct mark & {HOST_MARK:#x} == 0");
+        encrypted.push(format!("{is_unknown} {f} daddr @wg_peers ct original {f} daddr @wg_own"));
+    }
     let mark = |matches: &String| format!("{matches} meta mark set meta mark | {TUNNEL_MARK:#x}");
     items.chain(f, "wg_mark", &Vec::from_iter(encrypted.iter().map(mark)));
     let to_hosts = format!("{f} daddr @wg_hosts jump wg_mark");
     let remember = format!("iifname \"{DEVICE}\" ct direction original ct mark set ct mark | {TUNNEL_MARK:#x}");
     items.chain(f, "wg_prerouting", &["type filter hook prerouting priority -90".into(), remember, to_hosts.clone()]);
-    items.chain(f, "wg_output", &["type route hook output priority -90".into(), to_hosts]);
+    let outer = format!("udp sport {} accept", mesh::PORT);
+    items.chain(f, "wg_output", &["type route hook output priority -90".into(), outer, to_hosts]);
 }
 
 fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
@@ -96,4 +104,21 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
     }
     items.chain(f, "wg_plain_input", &arriving);
     items.chain(f, "wg_plain_output", &leaving);
+
+    // Conntrack and the translation of the destination come before this chain.
+    let mut from_peers = vec![
+        format!("ct direction original ct mark & {TUNNEL_MARK:#x} != 0 counter drop"),
+        format!("ct direction original ct mark set ct mark | {HOST_MARK:#x} return"),
+        format!("ct direction reply ct mark & {SERVICE_MARK} != 0 counter drop"),
+    ];
+    for own in of_family(&context.node.pod_cidrs, f) {
+        from_peers.push(format!("ct direction reply ct original {f} saddr {own} counter drop"));
+    }
+    items.chain(f, "wg_plain_peer", &from_peers);
+    let lines = [
+        "type filter hook prerouting priority -95".into(),
+        format!("iifname {inside}"),
+        format!("{f} saddr @wg_peers jump wg_plain_peer"),
+    ];
+    items.chain(f, "wg_plain_tracked", &lines);
 }
