@@ -15,7 +15,7 @@ mod probes;
 mod tasks;
 mod volumes;
 
-pub use connection::masters::{Incoming, Masters, TonicMasters};
+pub use connection::masters::{Connection, Incoming, Masters, TonicMasters};
 pub use images::built_in::{ImageAccess, ImageSource};
 pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;

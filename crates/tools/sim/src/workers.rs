@@ -307,11 +307,7 @@ struct Up {
 
 #[async_trait]
 impl Masters for Wires {
-    async fn session(
-        &self,
-        address: &str,
-        outgoing: mpsc::Receiver<pb::FromWorker>,
-    ) -> Result<Incoming<pb::ToWorker>, Status> {
+    async fn connect(&self, address: &str) -> Result<Box<dyn agent::Connection>, Status> {
         let Some(cluster) = self.cluster.upgrade().filter(|_| !*self.life.borrow()) else {
             return std::future::pending().await;
         };
@@ -322,11 +318,27 @@ impl Masters for Wires {
         }
         let refused = || Status::unavailable("connection refused");
         let host = cluster.network.host(master).ok_or_else(refused)?;
-        let dispatch = host.office.as_ref().map(|office| office.dispatch.clone()).ok_or_else(refused)?;
+        host.office.as_ref().ok_or_else(refused)?;
+        let line = watch::Sender::new(Line::Whole);
+        Ok(Box::new(Wire { cluster, worker: self.worker, master, host, life: self.life.clone(), line }))
+    }
+
+    async fn stream(&self, _: &str, _: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
+        Err(Status::unavailable("the simulator has no streams"))
+    }
+}
+
+#[async_trait]
+impl agent::Connection for Wire {
+    async fn session(
+        self: Box<Self>,
+        outgoing: mpsc::Receiver<pb::FromWorker>,
+    ) -> Result<Incoming<pb::ToWorker>, Status> {
+        let wire = *self;
+        let dispatch = wire.host.office.as_ref().map(|office| office.dispatch.clone());
+        let dispatch = dispatch.ok_or_else(|| Status::unavailable("connection refused"))?;
         let (to_master, at_master) = mpsc::channel(MESSAGES_MAX);
         let (to_worker, at_worker) = mpsc::channel(MESSAGES_MAX);
-        let line = watch::Sender::new(Line::Whole);
-        let wire = Wire { cluster, worker: self.worker, master, host, life: self.life.clone(), line };
         tokio::spawn(wire.clone().carry_up(outgoing, to_master));
         let (answer, answered) = tokio::sync::oneshot::channel();
         let taken = {
@@ -353,10 +365,6 @@ impl Masters for Wires {
             Ok(Err(status)) => Err(status),
             Err(_) => Err(Status::unavailable("the connection broke")),
         }
-    }
-
-    async fn stream(&self, _: &str, _: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
-        Err(Status::unavailable("the simulator has no streams"))
     }
 }
 

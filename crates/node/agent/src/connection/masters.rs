@@ -19,15 +19,21 @@ pub type Incoming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Whoever carries messages to a master. Dropping either end of a call ends it.
 #[async_trait]
 pub trait Masters: Send + Sync + 'static {
-    /// Opens a session with the master at `address` (host:port). The first message sent is a hello.
-    async fn session(
-        &self,
-        address: &str,
-        outgoing: mpsc::Receiver<pb::FromWorker>,
-    ) -> Result<Incoming<pb::ToWorker>, Status>;
+    /// Connects to the master at `address` (host:port), and authenticates it.
+    async fn connect(&self, address: &str) -> Result<Box<dyn Connection>, Status>;
 
     /// Opens a log or exec stream that a master asked for; its first frame is the stream's id.
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status>;
+}
+
+/// A connection to a master, which does not know of it until a session opens.
+#[async_trait]
+pub trait Connection: Send {
+    /// The first message sent is a hello.
+    async fn session(
+        self: Box<Self>,
+        outgoing: mpsc::Receiver<pb::FromWorker>,
+    ) -> Result<Incoming<pb::ToWorker>, Status>;
 }
 
 /// gRPC with mutual TLS, a connection of its own for each call.
@@ -42,7 +48,7 @@ impl TonicMasters {
         TonicMasters { tls: Box::new(tls) }
     }
 
-    async fn connect(&self, address: &str) -> Result<DispatchClient<Channel>, Status> {
+    async fn client(&self, address: &str) -> Result<DispatchClient<Channel>, Status> {
         let refused = |error: tonic::transport::Error| Status::unavailable(format!("{error:?}"));
         let endpoint = Endpoint::from_shared(format!("https://{address}")).and_then(|e| e.tls_config((self.tls)()));
         let endpoint = endpoint
@@ -59,18 +65,23 @@ impl TonicMasters {
 }
 
 #[async_trait]
-impl Masters for TonicMasters {
+impl Connection for DispatchClient<Channel> {
     async fn session(
-        &self,
-        address: &str,
+        mut self: Box<Self>,
         outgoing: mpsc::Receiver<pb::FromWorker>,
     ) -> Result<Incoming<pb::ToWorker>, Status> {
-        let mut client = self.connect(address).await?;
-        Ok(Box::pin(client.session(ReceiverStream::new(outgoing)).await?.into_inner()))
+        Ok(Box::pin(DispatchClient::session(&mut *self, ReceiverStream::new(outgoing)).await?.into_inner()))
+    }
+}
+
+#[async_trait]
+impl Masters for TonicMasters {
+    async fn connect(&self, address: &str) -> Result<Box<dyn Connection>, Status> {
+        Ok(Box::new(self.client(address).await?))
     }
 
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
-        let mut client = self.connect(address).await?;
+        let mut client = self.client(address).await?;
         Ok(Box::pin(client.stream(ReceiverStream::new(outgoing)).await?.into_inner()))
     }
 }

@@ -1,6 +1,7 @@
 //! The connection to the masters: the session, its streams, and what is reported over it.
 
 pub(crate) mod candidates;
+mod dial;
 pub(crate) mod epoch;
 mod event_rate;
 pub(crate) mod events;

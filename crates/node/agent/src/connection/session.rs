@@ -1,6 +1,7 @@
 //! The one session with a master: any of them; the next one when it ends.
 
 use crate::connection::candidates::{Candidates, learned};
+use crate::connection::dial::{self, Dialed, OPEN_MAX};
 use crate::connection::inbox::Inbox;
 use crate::pod::assignments::accept;
 use crate::volumes::calls::Reply;
@@ -23,13 +24,22 @@ const STUCK_AFTER: Duration = Duration::from_secs(120);
 const NODE_STATUS_EVERY: Duration = Duration::from_secs(10);
 /// The first one of a session comes sooner: the leader may have called the node silent until just now.
 const NODE_STATUS_FIRST: Duration = Duration::from_millis(1500);
-/// A master that has not taken the connection and the hello by then is passed over.
-const OPEN_MAX: Duration = Duration::from_secs(4);
-/// Between two tries of the same list of masters.
+/// Between two sessions.
 const PAUSE: Duration = Duration::from_millis(200);
+/// An election takes less.
+const WARN_AFTER: Duration = Duration::from_secs(4);
 
-/// After so many tries of the whole list somebody should know.
-const ROUNDS_MAX: usize = 10;
+async fn connect(shared: &Shared, candidates: &mut Candidates<'_>) -> Result<Dialed, tonic::Status> {
+    let mut others = Vec::new();
+    if shared.options.session_master.is_some() {
+        others = learned(&shared.network.feed.lock().cluster);
+    }
+    let (masters, addresses) = (shared.options.masters.clone(), candidates.list(&others));
+    let dialing = async move { dial::first(&*masters, addresses).await };
+    let dialed = dial::on_session_thread(&shared.options, dialing).await?;
+    candidates.record_connection(&dialed.address);
+    Ok(dialed)
+}
 
 /// Keeps a session open. Returns only if a master finds that another host is running as this node.
 pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worker::Message>) {
@@ -37,21 +47,27 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
     let n_masters = shared.options.addresses.len().max(1);
     let first_turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
     let mut candidates = Candidates::new(&shared.options.addresses, first_turn);
-    let mut n_failures = 0;
+    let (mut n_failures, mut warn_at) = (0, Some(Instant::now() + WARN_AFTER));
     for session in 1.. {
-        let others = shared.options.session_master.as_ref().map(|_| learned(&shared.network.feed.lock().cluster));
-        let master = candidates.next(n_failures, others.unwrap_or_default());
-        match hold(shared, &master, session, &mut up).await {
-            Ok(()) => {
-                n_failures = 0;
-                tracing::info!(%master, "session closed");
+        let mut master = String::new();
+        let attempt = async {
+            let dialed = connect(shared, &mut candidates).await?;
+            master = dialed.address.clone();
+            let opened = Instant::now();
+            let result = hold(shared, dialed, session, &mut up).await;
+            if result.is_ok() || opened.elapsed() > OPEN_MAX * 2 {
+                (n_failures, warn_at) = (0, Some(Instant::now() + WARN_AFTER));
             }
+            result
+        };
+        match attempt.await {
+            Ok(()) => tracing::info!(%master, "session closed"),
             Err(error) if error.code() == tonic::Code::AlreadyExists => return,
             Err(error) => {
                 n_failures += 1;
+                candidates.record_failure(&master, n_failures > 1);
                 tracing::debug!(%master, %error, "failed to open a session");
-                // Some seconds of an election are no news.
-                if n_failures == ROUNDS_MAX * n_masters {
+                if warn_at.take_if(|at| Instant::now() >= *at).is_some() {
                     tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
                 }
             }
@@ -90,11 +106,11 @@ async fn send_heartbeats(
 
 async fn hold(
     shared: &Arc<Shared>,
-    master: &str,
+    Dialed { address, connection }: Dialed,
     session: u64,
     up: &mut mpsc::Receiver<from_worker::Message>,
 ) -> Result<(), tonic::Status> {
-    let (sender, receiver) = mpsc::channel(64);
+    let (master, (sender, receiver)) = (address.as_str(), mpsc::channel(64));
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
     let mut features = shared.node.features.subscribe();
     let mut tunnel = shared.network.tunnel.as_ref().map(watch::Sender::subscribe);
@@ -113,14 +129,10 @@ async fn hold(
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
-    // The connection's tasks run on the thread that opens it.
+    let opening =
+        async { tokio::time::timeout(OPEN_MAX, connection.session(receiver)).await.map_err(|_| dial::timed_out())? };
+    let mut incoming = dial::on_session_thread(&shared.options, opening).await?;
     let thread = shared.options.session_thread.clone().unwrap_or_else(Handle::current);
-    let (masters, address) = (shared.options.masters.clone(), master.to_string());
-    let opening = async move { tokio::time::timeout(OPEN_MAX, masters.session(&address, receiver)).await };
-    let mut incoming = AbortOnDropHandle::new(thread.spawn(opening))
-        .await
-        .map_err(|_| tonic::Status::unavailable("the worker is stopping"))?
-        .map_err(|_| tonic::Status::deadline_exceeded(format!("no session within {} s", OPEN_MAX.as_secs())))??;
     tracing::info!(%master, "session opened");
     if let Some(current) = &shared.options.session_master {
         current.send_replace(master.into());
