@@ -307,7 +307,7 @@ struct Up {
 
 #[async_trait]
 impl Masters for Wires {
-    async fn connect(&self, address: &str) -> Result<Box<dyn agent::Connection>, Status> {
+    async fn connect(&self, address: &str, _: Option<std::net::IpAddr>) -> Result<Box<dyn agent::Connection>, Status> {
         let Some(cluster) = self.cluster.upgrade().filter(|_| !*self.life.borrow()) else {
             return std::future::pending().await;
         };

@@ -21,6 +21,8 @@ pub(super) const OPEN_MAX: Duration = Duration::from_secs(4);
 pub(super) struct Dialed {
     pub(super) address: String,
     pub(super) connection: Box<dyn Connection>,
+    /// Its source is the node's address. See `source`.
+    pub(super) is_bound: bool,
 }
 
 /// Runs `work` on the session's thread, where the tasks of a connection that it opens then run as well.
@@ -42,8 +44,8 @@ async fn try_until_timeout(masters: &dyn Masters, address: String, delay: Durati
     }
     let (deadline, mut last_error) = (Instant::now() + OPEN_MAX, timed_out());
     while Instant::now() < deadline {
-        match timeout_at(deadline, masters.connect(&address)).await {
-            Ok(Ok(connection)) => return Ok(Dialed { address, connection }),
+        match timeout_at(deadline, masters.connect(&address, None)).await {
+            Ok(Ok(connection)) => return Ok(Dialed { address, connection, is_bound: false }),
             Ok(Err(error)) => last_error = error,
             Err(_) => break,
         }
@@ -79,7 +81,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Masters for Fake {
-        async fn connect(&self, address: &str) -> Result<Box<dyn Connection>, Status> {
+        async fn connect(&self, address: &str, _: Option<std::net::IpAddr>) -> Result<Box<dyn Connection>, Status> {
             match address.parse() {
                 Ok(ms) if self.0.elapsed() >= Duration::from_millis(ms) => Ok(Box::new(Fake(self.0))),
                 Ok(_) => Err(Status::unavailable("refused")),

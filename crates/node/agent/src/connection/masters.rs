@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use futures::Stream;
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_client::DispatchClient;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -19,8 +20,8 @@ pub type Incoming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Whoever carries messages to a master. Dropping either end of a call ends it.
 #[async_trait]
 pub trait Masters: Send + Sync + 'static {
-    /// Connects to the master at `address` (host:port), and authenticates it.
-    async fn connect(&self, address: &str) -> Result<Box<dyn Connection>, Status>;
+    /// Connects to the master at `address` (host:port), and authenticates it. Without `source`, the kernel chooses one.
+    async fn connect(&self, address: &str, source: Option<IpAddr>) -> Result<Box<dyn Connection>, Status>;
 
     /// Opens a log or exec stream that a master asked for; its first frame is the stream's id.
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status>;
@@ -48,11 +49,12 @@ impl TonicMasters {
         TonicMasters { tls: Box::new(tls) }
     }
 
-    async fn client(&self, address: &str) -> Result<DispatchClient<Channel>, Status> {
+    async fn client(&self, address: &str, source: Option<IpAddr>) -> Result<DispatchClient<Channel>, Status> {
         let refused = |error: tonic::transport::Error| Status::unavailable(format!("{error:?}"));
         let endpoint = Endpoint::from_shared(format!("https://{address}")).and_then(|e| e.tls_config((self.tls)()));
         let endpoint = endpoint
             .map_err(refused)?
+            .local_address(source)
             .tcp_nodelay(true)
             .connect_timeout(CONNECT_MAX)
             .http2_keep_alive_interval(Duration::from_secs(1))
@@ -76,12 +78,12 @@ impl Connection for DispatchClient<Channel> {
 
 #[async_trait]
 impl Masters for TonicMasters {
-    async fn connect(&self, address: &str) -> Result<Box<dyn Connection>, Status> {
-        Ok(Box::new(self.client(address).await?))
+    async fn connect(&self, address: &str, source: Option<IpAddr>) -> Result<Box<dyn Connection>, Status> {
+        Ok(Box::new(self.client(address, source).await?))
     }
 
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
-        let mut client = self.client(address).await?;
+        let mut client = self.client(address, None).await?;
         Ok(Box::pin(client.stream(ReceiverStream::new(outgoing)).await?.into_inner()))
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod frames;
 pub(crate) mod inbox;
 pub(crate) mod masters;
 pub(crate) mod session;
+mod source;
 pub(crate) mod streams;
 
 use parking_lot::Mutex;

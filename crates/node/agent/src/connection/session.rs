@@ -3,6 +3,7 @@
 use crate::connection::candidates::{Candidates, learned};
 use crate::connection::dial::{self, Dialed, OPEN_MAX};
 use crate::connection::inbox::Inbox;
+use crate::connection::source;
 use crate::pod::assignments::accept;
 use crate::volumes::calls::Reply;
 use crate::{Shared, connection::streams, node, pod::fence};
@@ -48,13 +49,17 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
     let first_turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
     let mut candidates = Candidates::new(&shared.options.addresses, first_turn);
     let (mut n_failures, mut warn_at) = (0, Some(Instant::now() + WARN_AFTER));
+    let mut next = None;
     for session in 1.. {
         let mut master = String::new();
         let attempt = async {
-            let dialed = connect(shared, &mut candidates).await?;
+            let dialed = match next.take() {
+                Some(dialed) => dialed,
+                None => connect(shared, &mut candidates).await?,
+            };
             master = dialed.address.clone();
             let opened = Instant::now();
-            let result = hold(shared, dialed, session, &mut up).await;
+            let result = hold(shared, dialed, session, &mut up, &mut next).await;
             if result.is_ok() || opened.elapsed() > OPEN_MAX * 2 {
                 (n_failures, warn_at) = (0, Some(Instant::now() + WARN_AFTER));
             }
@@ -104,11 +109,13 @@ async fn send_heartbeats(
     }
 }
 
+/// Returns when the session has ended. It can leave the connection for the following one in `next`.
 async fn hold(
     shared: &Arc<Shared>,
-    Dialed { address, connection }: Dialed,
+    Dialed { address, connection, is_bound }: Dialed,
     session: u64,
     up: &mut mpsc::Receiver<from_worker::Message>,
+    next: &mut Option<Dialed>,
 ) -> Result<(), tonic::Status> {
     let (master, (sender, receiver)) = (address.as_str(), mpsc::channel(64));
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
@@ -164,12 +171,17 @@ async fn hold(
     unacked.mark_changed();
     // One report of a pod at a time, the next once that one is stored: reports never overtake each other.
     let mut in_flight: std::collections::BTreeMap<String, u64> = Default::default();
+    let mut binding = Box::pin(source::connect_when_needed(shared, master));
     loop {
         let is_ready = *resumed.borrow_and_update();
         tokio::select! {
             _ = resumed.changed() => {}
             // The next session uses the new certificate, and reports its step.
             Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(()),
+            bound = &mut binding, if !is_bound => {
+                *next = Some(bound);
+                return Ok(());
+            }
             // The next hello has the new capabilities.
             _ = features.changed() => return Ok(()),
             message = incoming.next(), if is_ready => match message {
