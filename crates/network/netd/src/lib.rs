@@ -32,6 +32,7 @@ use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The longest time for which the edge process can delay the next change of the rules.
@@ -57,7 +58,7 @@ pub struct Options {
     /// The result of `filter_bridges`.
     pub bridge_is_filtered: bool,
     /// See `netplan::Local::masters`.
-    pub masters: Vec<std::net::SocketAddr>,
+    pub masters: Vec<SocketAddr>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +101,7 @@ pub struct Daemon {
     encryption: encryption::Encryption,
     /// As `HOST:PORT`.
     masters: Vec<String>,
+    api: BTreeSet<SocketAddr>,
     blocked_dns: Option<input::Blocked>,
 }
 
@@ -127,6 +129,7 @@ impl Daemon {
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
             masters: Vec::new(),
+            api: BTreeSet::new(),
             blocked_dns: None,
         }
     }
@@ -162,6 +165,11 @@ impl Daemon {
     pub fn set_masters(&mut self, masters: Vec<String>) {
         self.host_is_stale |= self.masters != masters && self.encryption.rules.is_some();
         self.masters = masters;
+    }
+
+    /// See `netplan::Local::api`.
+    pub fn set_api(&mut self, api: BTreeSet<SocketAddr>) {
+        self.api = api;
     }
 
     /// Returns when the tunnel process has failed or has new findings.
@@ -245,6 +253,7 @@ impl Daemon {
             has_tunnel,
             encryption: self.encryption.rules.clone(),
             masters: self.options.masters.clone(),
+            api: self.api.clone(),
             ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,
         };

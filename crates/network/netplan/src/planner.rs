@@ -24,6 +24,8 @@ pub struct Local {
     pub encryption: Option<Arc<crate::encryption::Rules>>,
     /// The addresses at which this worker reaches the masters. A name that was not resolved has the unspecified address.
     pub masters: Vec<SocketAddr>,
+    /// The addresses at which a master has responded to this worker. Empty while that is not known.
+    pub api: BTreeSet<SocketAddr>,
     /// The proxy's configured ports, by the ports 80 and 443 that they serve.
     pub ingress_ports: BTreeMap<u16, u16>,
     /// The pods that have a network of their own here, by namespace and uid.
@@ -145,10 +147,12 @@ impl Planner {
         let everything =
             dirty.everything || seen.as_ref().is_none_or(|(before, own)| before.node != local.node || *own != node);
         let mut released = seen.as_ref().map(|(before, _)| left(before, local)).unwrap_or_default();
+        let api_changed = seen.as_ref().is_some_and(|(before, _)| before.api != local.api);
         let local_changed = everything || seen.is_none_or(|(before, _)| before != *local);
         if local_changed || dirty.nodes {
             self.contribute(Owner::Base, |out| {
                 rules::base::plan(context, out);
+                out.problems.extend(rules::api::problem(context));
                 dns::plan_zone(&mut out.records);
             });
             self.contribute(Owner::Pods, |out| rules::base::plan_pods(context, out));
@@ -157,6 +161,9 @@ impl Planner {
             self.contribute(Owner::Policies, |out| rules::policy::plan(context, out));
         }
         let mut services = dirty.services;
+        if api_changed {
+            services.insert(rules::api::service());
+        }
         if everything {
             let owners =
                 self.rules.owners().chain(self.records.owners()).chain(self.udp.owners()).chain(self.health.owners());

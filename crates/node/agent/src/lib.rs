@@ -298,6 +298,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
         tokio::select! {
             () = poll => {}
             () = tasks::supervised(|| network::keep(&shared.network)) => {}
+            () = tasks::supervised(|| network::api::keep(&shared.network)) => {}
             () = tasks::supervised(|| logs::rotation::keep(&shared.logs)) => {}
             () = tasks::supervised(|| logs::host::keep(&shared.logs)) => {}
             () = tasks::supervised(|| logs::retention::keep(&shared.logs)) => {}

@@ -162,7 +162,10 @@ impl<'a> Balanced<'a> {
             Preference::PreferSameNode => &[&on_node, &in_zone],
         };
         let mut preferred = preferences.iter().map(|near| among(&|endpoint| endpoint.ready && near(endpoint)));
-        let cluster = preferred.find(|targets| !targets.is_empty()).unwrap_or_else(|| among(&|_| true));
+        let mut cluster = preferred.find(|targets| !targets.is_empty()).unwrap_or_else(|| among(&|_| true));
+        if *name == super::api::service() {
+            cluster = super::api::targets(context, family, cluster);
+        }
         let local = among(&on_node);
         Balanced { context, name, service, port, family, cluster, local }
     }

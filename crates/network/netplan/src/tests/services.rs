@@ -161,3 +161,27 @@ fn the_address_of_ingresses_leads_to_the_configured_port_of_the_proxy() {
     assert!(script("kube-system").contains("192.0.2.200 . tcp . 80 . 0 : 192.0.2.1 . 8081"));
     assert!(!script("shop").contains("8081"));
 }
+
+#[test]
+fn pods_reach_the_api_where_their_worker_does() {
+    let (mut worker, mut kernel) = (Worker::new(), super::kernel::Kernel::default());
+    let ports = |port: u16| json!([{"name": "https", "port": port}]);
+    let endpoints =
+        ["10.0.0.1", "10.0.0.2"].map(|ip| json!({"address": ip, "ready": true, "serving": true, "terminating": false}));
+    worker.set("service/default/kubernetes", json!({"cluster_ips": ["10.96.0.1"], "ports": ports(443)}));
+    let slice = json!({"service": "kubernetes", "ports": ports(6_443), "endpoints": endpoints});
+    worker.set("endpointslice/default/kubernetes", slice);
+    for (reached, expected, n_problems) in [
+        (&[][..], [true, true, false], 0),
+        (&["10.0.0.2:6443", "203.0.113.1:7443"], [false, true, false], 0),
+        (&["203.0.113.1:7443"], [false, false, true], 0),
+        (&["[2001:db8::9]:6443"], [true, true, false], 1),
+    ] {
+        worker.local.api = reached.iter().map(|address| address.parse().unwrap()).collect();
+        let diff = worker.update();
+        kernel.run(&nft::script(&diff.rules));
+        let targets = ["10.0.0.1 . 6443", "10.0.0.2 . 6443", "203.0.113.1 . 7443"];
+        let found = targets.map(|target| format!("{kernel:?}").contains(target));
+        assert_eq!((found, diff.problems.len()), (expected, n_problems), "{reached:?}");
+    }
+}

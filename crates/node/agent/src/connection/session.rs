@@ -48,6 +48,9 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
     let n_masters = shared.options.addresses.len().max(1);
     let first_turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
     let mut candidates = Candidates::new(&shared.options.addresses, first_turn);
+    if let Some(last) = &shared.network.reached.lock().master {
+        candidates.prefer(last);
+    }
     let (mut n_failures, mut warn_at) = (0, Some(Instant::now() + WARN_AFTER));
     let mut next = None;
     for session in 1.. {
@@ -141,6 +144,7 @@ async fn hold(
     let mut incoming = dial::on_session_thread(&shared.options, opening).await?;
     let thread = shared.options.session_thread.clone().unwrap_or_else(Handle::current);
     tracing::info!(%master, "session opened");
+    shared.network.session.send_replace(Some(master.into()));
     if let Some(current) = &shared.options.session_master {
         current.send_replace(master.into());
     }

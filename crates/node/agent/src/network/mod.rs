@@ -2,6 +2,7 @@
 //!
 //! Until the feed names this node's pod range, whatever an earlier process set up is left alone.
 
+pub(crate) mod api;
 pub(crate) mod detach;
 pub(crate) mod dial;
 pub(crate) mod feed;
@@ -49,6 +50,9 @@ pub(crate) struct State {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
+    /// The address of the newest session.
+    pub(crate) session: watch::Sender<Option<String>>,
+    pub(crate) reached: Mutex<api::Reached>,
     /// `None` if pods have no network of their own.
     pub(crate) tunnel: Option<watch::Sender<netd::encryption::Report>>,
 }
@@ -63,6 +67,10 @@ impl State {
             blocked_dns: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
+            session: watch::Sender::default(),
+            reached: Mutex::new(
+                options.network.as_ref().map(|network| api::Reached::load(&network.run_dir)).unwrap_or_default(),
+            ),
             tunnel: options
                 .network
                 .as_ref()
@@ -224,6 +232,7 @@ pub(crate) async fn keep(state: &State) {
         let request = *requests.borrow_and_update();
         worlds.borrow_and_update();
         let pods = local_pods(state);
+        daemon.set_api(state.reached.lock().addresses.clone());
         let (update, revision) = {
             let mut feed = state.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
