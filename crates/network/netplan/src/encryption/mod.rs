@@ -26,6 +26,8 @@ pub const TUNNEL_MARK: u32 = 0x400;
 pub const PINNED_MARK: u32 = 0x100;
 /// The bit of the connection mark that means "another host has sent this in plain text, so none of its pods is the client".
 pub const HOST_MARK: u32 = 0x80;
+/// The bit of the connection mark that means "this leads to the API, which has TLS, and stays outside the tunnel".
+pub const API_MARK: u32 = 0x10;
 
 /// What the nftables rules depend on.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,11 +1,12 @@
 //! The rules of the encrypted network: they send traffic for other nodes' addresses into the tunnel, and drop plain text.
 //!
-//! The hosts' own traffic to each other, such as Raft and SSH, does not use the tunnel.
+//! The hosts' own traffic to each other, such as Raft and SSH, does not use the tunnel. Nor do the pods' connections to
+//! the API, so that they do not depend on the tunnel of a master's host.
 
 use super::proxy_peer::PROXY_MARK;
 use super::{Context, SERVICE_MARK, of_family, outside};
 use crate::BRIDGE;
-use crate::encryption::{HOST_MARK, PINNED_MARK, Rules, TUNNEL_MARK};
+use crate::encryption::{API_MARK, HOST_MARK, PINNED_MARK, Rules, TUNNEL_MARK};
 use crate::nft::{Family, Items};
 use mesh::{DEVICE, Phase};
 
@@ -21,6 +22,10 @@ pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
         for host in hosts.iter().filter(|host| Family::of(**host) == f) {
             items.element(f, name, host, "");
         }
+    }
+    items.set(f, "wg_api", format!("type {address} . inet_service"));
+    for master in context.local.api.iter().filter(|master| Family::of(master.ip()) == f) {
+        items.element(f, "wg_api", format_args!("{} . {}", master.ip(), master.port()), "");
     }
     translate(context, rules, f, items);
     route(context, rules, f, items);
@@ -46,7 +51,7 @@ fn translate(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     // The kernel forgets a masqueraded connection when its route moves to another device.
     let snat = format!("ct mark set ct mark | {PINNED_MARK:#x} snat to {f} daddr map @wg_sources");
     let otherwise = format!("ct mark set ct mark & {:#x} masquerade fully-random", !PINNED_MARK);
-    items.chain(f, "wg_masquerade", &[format!("{snat} fully-random"), otherwise]);
+    items.chain(f, "wg_masquerade", &[format!("ct mark & {API_MARK:#x} == 0 {snat} fully-random"), otherwise]);
     // These two chains see only the connections that the base chains have not translated.
     let own = of_family(&context.node.pod_cidrs, f);
     let foreign = format!("oifname \"{DEVICE}\" {}", outside(&format!("{f} saddr"), &own));
@@ -83,12 +88,21 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
         encrypted.push(format!("{is_unknown} {f} daddr @wg_peers ct original {f} daddr @wg_own"));
     }
     let mark = |matches: &String| format!("{matches} meta mark set meta mark | {TUNNEL_MARK:#x}");
-    items.chain(f, "wg_mark", &Vec::from_iter(encrypted.iter().map(mark)));
+    let for_api = format!("ct mark & {API_MARK:#x} != 0 return");
+    items.chain(f, "wg_mark", &Vec::from_iter(std::iter::once(for_api).chain(encrypted.iter().map(mark))));
+    // Only an opening segment counts, so that an open connection keeps its way. One that has arrived through the tunnel
+    // needs it for the replies.
+    let is_opening = format!("ct state new ct mark & {TUNNEL_MARK:#x} == 0 tcp flags & (syn | ack) == syn");
+    let to_api = format!("{is_opening} {f} daddr . tcp dport @wg_api ct mark set ct mark | {API_MARK:#x}");
     let to_hosts = format!("{f} daddr @wg_hosts jump wg_mark");
     let remember = format!("iifname \"{DEVICE}\" ct direction original ct mark set ct mark | {TUNNEL_MARK:#x}");
-    items.chain(f, "wg_prerouting", &["type filter hook prerouting priority -90".into(), remember, to_hosts.clone()]);
+    items.chain(
+        f,
+        "wg_prerouting",
+        &["type filter hook prerouting priority -90".into(), remember, to_api.clone(), to_hosts.clone()],
+    );
     let outer = format!("udp sport {} accept", mesh::PORT);
-    items.chain(f, "wg_output", &["type route hook output priority -90".into(), outer, to_hosts]);
+    items.chain(f, "wg_output", &["type route hook output priority -90".into(), outer, to_api, to_hosts]);
 }
 
 fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
@@ -107,6 +121,7 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
 
     // Conntrack and the translation of the destination come before this chain.
     let mut from_peers = vec![
+        format!("ct mark & {API_MARK:#x} != 0 return"),
         format!("ct direction original ct mark & {TUNNEL_MARK:#x} != 0 counter drop"),
         format!("ct direction original ct mark set ct mark | {HOST_MARK:#x} return"),
         format!("ct direction reply ct mark & {SERVICE_MARK} != 0 counter drop"),
