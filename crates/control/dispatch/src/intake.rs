@@ -87,6 +87,9 @@ pub(crate) async fn hello(
     mut reported: Value,
 ) -> Result<(), Status> {
     keep_what_a_worker_may_set(&mut reported);
+    if let Some(status) = reported.get_mut("status") {
+        crate::tunnels::await_tunnel(&view, name, hello.tunnel.as_ref(), status);
+    }
     let addresses = objects::kinds::node::internal_addresses(&reported);
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
     let key = Key::new(registry::NODE, "", name);
@@ -231,6 +234,7 @@ pub(crate) async fn node_status(
 ) -> Result<(), Status> {
     let mut status = parse("node status", "io.k8s.api.core.v1.NodeStatus", &report.status)?;
     note_clock_skew(&mut status, front.now());
+    crate::tunnels::await_tunnel(&front.store.view(), name, report.tunnel.as_ref(), &mut status);
     let key = Key::new(registry::NODE, "", name);
     let updated = update(front, &key, |_, record| {
         let mut node = record.value();

@@ -288,6 +288,9 @@ impl Daemon {
         if self.host_is_stale {
             tunnel = self.encryption.prepare(&self.options, &self.links, &mut self.problems).await;
         }
+        if let Err(error) = &tunnel {
+            self.encryption.fail(error);
+        }
         let is_whole = std::mem::replace(&mut self.rules_are_stale, true);
         let (script, udp) = match is_whole {
             true => (nft::reset() + &nft::script(&self.planner.all_rules()), self.planner.all_udp()),

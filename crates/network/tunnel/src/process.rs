@@ -48,8 +48,8 @@ struct Tunnel {
     buffer: Vec<u8>,
 }
 
-fn failed(action: String) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("cannot {action}: {error}"))
+fn failed(action: String, remedy: &str) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("cannot {action}: {error}; {remedy}"))
 }
 
 /// The body of `balsa tunnel`. After an error, the worker starts another process.
@@ -106,8 +106,10 @@ impl Tunnel {
             status::Backend::Kernel => Kernel::open().map(Box::new).map(Backend::Kernel),
             status::Backend::Userspace => Userspace::open(&settings.key).map(Box::new).map(Backend::Userspace),
         };
-        let backend = backend.map_err(failed(format!("open the device {DEVICE}")))?;
-        let port = Port::open(matches!(backend, Backend::Kernel(_))).map_err(failed(format!("use UDP port {PORT}")))?;
+        let backend =
+            backend.map_err(failed(format!("open the device {DEVICE}"), "load the kernel module wireguard or tun"))?;
+        let port = Port::open(matches!(backend, Backend::Kernel(_)))
+            .map_err(failed(format!("use UDP port {PORT}"), "stop the program that has it"))?;
         let (sender, relay_events) = mpsc::channel(RELAY_EVENTS_MAX);
         let relays = Relays::new(Identity { credentials, data_dir: settings.data_dir.as_path().into() }, sender);
         let transport = Transport::new(port, relays, &settings.key);

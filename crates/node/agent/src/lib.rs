@@ -145,8 +145,8 @@ impl Shared {
         let network = network::State::new(base.clone(), events.clone(), up.clone());
         let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone(), network.feed.clone()));
         let node = node::State::new(base.clone(), events.clone(), images.clone(), &network);
-        let (health, ingress_counts) = (node.health.subscribe(), network.ingress_counts.clone());
-        let monitor = Arc::new(monitor::State::new(base.clone(), up, health, ingress_counts, volumes.mounts.clone()));
+        let health = node.health.subscribe();
+        let monitor = Arc::new(monitor::State::new(base.clone(), up, health, &network, volumes.mounts.clone()));
         let protection = node::protection::State::new(
             base.clone(),
             events.clone(),

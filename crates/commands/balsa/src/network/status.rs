@@ -33,10 +33,10 @@ async fn read(rest: &Rest, name: &str, page: &str) -> Result<Status> {
     Ok(serde_json::from_value(page)?)
 }
 
-async fn ask(rest: &Rest, (name, worker): (String, Worker), page: &str) -> NodeStatus {
+async fn ask(rest: &Rest, (name, worker): (String, Worker), page: &str, is_on: bool) -> NodeStatus {
     let mut node =
         NodeStatus { name, phase: worker.phase(), behind_nat: worker.is_behind_nat, tunnel: None, error: None };
-    if node.phase != Phase::Off {
+    if is_on || node.phase != Phase::Off {
         match read(rest, &node.name, page).await {
             Ok(status) => node.tunnel = Some(status),
             Err(error) => node.error = Some(format!("{error:#}")),
@@ -102,8 +102,11 @@ pub(super) async fn print(rest: &Rest, names: &[String], output: Format) -> Resu
     };
     workers.retain(|name, _| names.is_empty() || names.contains(name));
     let page = if workers.len() <= CHECKED_MAX { "network/check" } else { "network" };
-    let nodes: Vec<_> =
-        futures::stream::iter(workers).map(|worker| ask(rest, worker, page)).buffered(CHECKED_MAX).collect().await;
+    let nodes: Vec<_> = futures::stream::iter(workers)
+        .map(|worker| ask(rest, worker, page, is_on))
+        .buffered(CHECKED_MAX)
+        .collect()
+        .await;
     if let Format::Json = output {
         println!("{:#}", objects::json!({"encryption": state, "nodes": nodes}));
         return Ok(());

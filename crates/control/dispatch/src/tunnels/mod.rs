@@ -11,7 +11,7 @@ use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
 use objects::encryption::{CAPABILITY, SINCE, Settings};
 use objects::kinds::node::{CAPABILITY_DETACHED, Summary, tunnel_addresses};
-use objects::views::{Node, NodeAddress, PodStatus};
+use objects::views::{Condition, Node, NodeAddress, NodeStatus, PodStatus};
 use objects::{Key, Record, Status, Value, json, registry};
 use protos::dispatch as pb;
 use state::View;
@@ -123,6 +123,26 @@ pub(crate) async fn register(
         unregister_absent(front).await?;
     }
     intake::update(front, &key, |view, record| Ok(decide(view, record))).await
+}
+
+/// Keeps a new node of an encrypted cluster from receiving pods before its tunnel has started. Its worker learns of the
+/// encryption only from the feed, which follows its first report.
+pub(crate) fn await_tunnel(view: &View, name: &str, report: Option<&pb::Tunnel>, status: &mut Value) {
+    if !Settings::of(view).is_on || report.is_none_or(|report| !report.phase.is_empty()) {
+        return;
+    }
+    if view.get(&Key::new(registry::NODE, "", name)).and_then(|node| registration::progress(node)).is_some() {
+        return;
+    }
+    let mut conditions = NodeStatus::of(status).conditions().to_vec();
+    for condition in &mut conditions {
+        if Condition::of(condition).type_() == "Ready" && Condition::of(condition).status().as_str() == "True" {
+            condition["status"] = "False".into();
+            condition["reason"] = "KubeletNotReady".into();
+            condition["message"] = "the network is encrypted, and the tunnel has not started yet".into();
+        }
+    }
+    NodeStatus::edit(status).conditions().set(conditions);
 }
 
 /// Lists the tunnel addresses of a node behind NAT first, because clients such as Prometheus use the first `InternalIP`.

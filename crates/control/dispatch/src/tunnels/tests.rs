@@ -181,3 +181,21 @@ fn a_host_with_two_addresses_is_known_at_both_in_either_order() {
         assert_eq!(node.is_behind_nat(), is_behind_nat, "{sources:?}");
     }
 }
+
+#[tokio::test]
+async fn a_new_node_is_not_ready_before_its_tunnel_but_a_restarted_one_is() {
+    for (mode, name, phase, expected) in [
+        ("wireguard", "new", "", "False"),
+        ("wireguard", "n2", "", "False"),
+        ("wireguard", "n2", "Enforced", "True"),
+        ("wireguard", "n1", "", "True"),
+        ("off", "new", "", "True"),
+    ] {
+        let mut cluster = Cluster::of_two(mode).await;
+        cluster.report(1, 1, "Enforced").await;
+        let mut status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let report = pb::Tunnel { phase: phase.into(), ..pb::Tunnel::default() };
+        await_tunnel(&cluster.front.store.view(), name, Some(&report), &mut status);
+        assert_eq!(status["conditions"][0]["status"], expected, "{mode} {name} {phase}");
+    }
+}

@@ -20,6 +20,8 @@ use tunnel::control::{Findings, Process, Settings};
 use tunnel::keys::{self, Keys};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A tunnel that has worked can fail for this long before it is reported. A busy host can miss one deadline.
+const FAILURE_TOLERATED: Duration = Duration::from_secs(3);
 
 /// What the worker reports to the masters.
 #[derive(Clone, PartialEq)]
@@ -27,6 +29,15 @@ pub struct Report {
     keys: Keys,
     /// `None` until this process has applied one.
     pub phase: Option<Phase>,
+    pub failure: Option<Failure>,
+}
+
+/// Why the tunnel cannot be set up.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Failure {
+    pub message: String,
+    /// The cluster sends its pod traffic through the tunnel, so this node's pods are unreachable.
+    pub is_cut_off: bool,
 }
 
 impl Report {
@@ -36,7 +47,7 @@ impl Report {
         if let Some(error) = stored.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             tracing::warn!(%error, file = keys::FILE, "cannot read the WireGuard keys; creating new ones");
         }
-        Report { keys: stored.unwrap_or_else(|_| Keys::generate()), phase: None }
+        Report { keys: stored.unwrap_or_else(|_| Keys::generate()), phase: None, failure: None }
     }
 
     pub fn public_key(&self) -> PublicKey {
@@ -67,6 +78,7 @@ pub(crate) struct Encryption {
     known: Known,
     stored_proofs: proofs::Proven,
     has_pinned: bool,
+    failing_since: Option<Instant>,
     /// Checks are due at multiples of `CHECK_EVERY` from this time, so that frequent updates do not postpone them.
     started: Instant,
 }
@@ -86,6 +98,7 @@ impl Encryption {
             known: Known { proven: stored_proofs.clone() },
             stored_proofs,
             has_pinned: false,
+            failing_since: None,
             started: Instant::now(),
         }
     }
@@ -172,9 +185,22 @@ impl Encryption {
         let new = Report {
             keys: self.stored.clone(),
             phase: Some(self.rules.as_ref().map_or(Phase::Off, |rules| rules.phase)),
+            failure: None,
         };
+        self.failing_since = None;
         self.report.send_if_modified(|report| std::mem::replace(report, new.clone()) != new);
         result.map_err(failed("store the WireGuard keys"))
+    }
+
+    /// Records that `prepare` has failed.
+    pub(crate) fn fail(&mut self, error: &Error) {
+        let is_lasting = self.failing_since.get_or_insert_with(Instant::now).elapsed() >= FAILURE_TOLERATED;
+        if !is_lasting && self.report.borrow().phase.is_some() {
+            return;
+        }
+        let is_cut_off = self.rules.as_ref().is_some_and(|rules| rules.phase >= Phase::Sending);
+        let failure = Some(Failure { message: error.to_string(), is_cut_off });
+        self.report.send_if_modified(|report| std::mem::replace(&mut report.failure, failure.clone()) != failure);
     }
 
     pub(crate) fn next_change(&self, options: &Options) -> impl Future<Output = Change> + use<> {

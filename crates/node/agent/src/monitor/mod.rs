@@ -35,6 +35,7 @@ pub(crate) struct State {
     up: Up,
     health: watch::Receiver<Option<Outage>>,
     ingress_counts: IngressCounts,
+    tunnel: crate::network::TunnelHealth,
     mounts: Arc<Mounts>,
     /// The usage report that waits for the next heartbeat, or nothing.
     pub(crate) usage: Mutex<Vec<u8>>,
@@ -49,7 +50,7 @@ impl State {
         Base { options, pods, worlds }: Base,
         up: Up,
         health: watch::Receiver<Option<Outage>>,
-        ingress_counts: IngressCounts,
+        network: &crate::network::State,
         mounts: Arc<Mounts>,
     ) -> State {
         State {
@@ -59,7 +60,8 @@ impl State {
             told_counters: Mutex::default(),
             up,
             health,
-            ingress_counts,
+            ingress_counts: network.ingress_counts.clone(),
+            tunnel: network.tunnel_health(),
             mounts,
             options,
             pods,

@@ -22,6 +22,9 @@ fn status(state: &State, checks_idle_peers: bool) -> io::Result<Status> {
 }
 
 pub(super) fn page(state: &State, checks_idle_peers: bool) -> String {
+    if let Some(failure) = state.tunnel.failure() {
+        return objects::json!({"error": failure.message}).to_string();
+    }
     match status(state, checks_idle_peers) {
         Ok(status) => objects::json!(status).to_string(),
         Err(error) => objects::json!({"error": format!("the tunnel process does not respond: {error}")}).to_string(),
@@ -29,7 +32,8 @@ pub(super) fn page(state: &State, checks_idle_peers: bool) -> String {
 }
 
 pub(super) fn add_metrics(state: &State, scrape: &mut Scrape) {
-    if state.options.network.is_none() || nix::net::if_::if_nametoindex(mesh::DEVICE).is_err() {
+    let has_device = state.options.network.is_some() && nix::net::if_::if_nametoindex(mesh::DEVICE).is_ok();
+    if !has_device && state.tunnel.failure().is_none() {
         return;
     }
     let status = status(state, false);

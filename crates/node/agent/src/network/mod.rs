@@ -33,6 +33,16 @@ use tokio::time::Instant;
 /// The counters of the ingress proxy, once the network has started.
 pub(crate) type IngressCounts = Arc<std::sync::OnceLock<Arc<netd::IngressCounts>>>;
 
+/// Reads why the tunnel cannot be set up.
+#[derive(Clone)]
+pub(crate) struct TunnelHealth(Option<watch::Receiver<netd::encryption::Report>>);
+
+impl TunnelHealth {
+    pub(crate) fn failure(&self) -> Option<netd::encryption::Failure> {
+        self.0.as_ref()?.borrow().failure.clone()
+    }
+}
+
 /// The feed, and how far it has been applied.
 pub(crate) struct State {
     options: Arc<Options>,
@@ -142,6 +152,10 @@ fn local_pods(state: &State) -> BTreeMap<Name, LocalPod> {
 }
 
 impl State {
+    pub(crate) fn tunnel_health(&self) -> TunnelHealth {
+        TunnelHealth(self.tunnel.as_ref().map(watch::Sender::subscribe))
+    }
+
     pub(crate) fn tunnel_report(&self) -> Option<protos::dispatch::Tunnel> {
         let report = self.tunnel.as_ref()?.borrow();
         let phase = report.phase.map_or("", mesh::Phase::name).into();

@@ -54,5 +54,8 @@ fn why_not_ready(state: &State, now: Timestamp) -> Option<String> {
     if let Some(fault) = &state.fitness.borrow().fault {
         return Some(fault.clone());
     }
+    if let Some(failure) = state.tunnel.failure().filter(|failure| failure.is_cut_off) {
+        return Some(format!("the network is encrypted, and the tunnel does not run: {}", failure.message));
+    }
     state.health.borrow().as_ref().filter(|outage| !outage.is_tolerated(now)).map(|outage| outage.message())
 }

@@ -37,6 +37,7 @@ pub(crate) struct State {
     images: Arc<images::State>,
     proxy_ports: watch::Receiver<BTreeSet<u16>>,
     blocked_dns: watch::Receiver<Option<String>>,
+    tunnel: crate::network::TunnelHealth,
     feed: Arc<Mutex<crate::network::feed::Feed>>,
     /// The port of the monitoring pages, once it is open.
     pub(crate) metrics_port: OnceLock<u16>,
@@ -81,6 +82,7 @@ impl State {
             images,
             proxy_ports: network.proxy_ports.subscribe(),
             blocked_dns: network.blocked_dns.subscribe(),
+            tunnel: network.tunnel_health(),
             feed: network.feed.clone(),
             options,
             pods,
