@@ -21,6 +21,8 @@ pub struct Config {
     pub relaying: Option<Relaying>,
     /// The pod and Service networks.
     pub inner_networks: Vec<IpNet>,
+    /// The peers whose paths are checked without traffic.
+    pub checked: Vec<PublicKey>,
     /// The tunnel only reports these.
     pub exceptions: Vec<Exception>,
 }

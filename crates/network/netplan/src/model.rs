@@ -61,6 +61,9 @@ pub struct Encryption {
     pub relays: Vec<String>,
     pub relaying: mesh::config::Relaying,
     pub key_rotation: String,
+    /// During the phase `Sending`: the nodes that are not ready. The switch does not wait for paths to them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<CompactString>,
 }
 
 /// A node as a member of the encrypted network.

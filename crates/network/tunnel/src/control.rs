@@ -44,6 +44,8 @@ pub struct Findings {
     pub mtus: BTreeMap<PublicKey, u16>,
     /// Those of the configuration's unproven addresses that lead to their peers, with the peers' names.
     pub proven: BTreeSet<(String, IpAddr)>,
+    /// Those of the configuration's checked peers that receive this node's packets.
+    pub verified: BTreeSet<PublicKey>,
 }
 
 #[derive(Serialize, Deserialize)]

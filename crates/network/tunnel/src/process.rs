@@ -10,7 +10,7 @@ use crate::{Batch, Credentials};
 use mesh::frame::{Frame, Header};
 use mesh::paths::{POLL_EVERY, Path};
 use mesh::status::{self, Status};
-use mesh::{DEVICE, PORT, datagram};
+use mesh::{DEVICE, PORT, PublicKey, datagram};
 use serde_json::{Value, to_value};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -92,6 +92,13 @@ async fn accept(listener: UnixListener, calls: mpsc::Sender<Call>) {
 }
 
 impl Backend {
+    fn handshake_age(&self, key: PublicKey) -> Option<Duration> {
+        match self {
+            Backend::Kernel(kernel) => kernel.handshake_age(key),
+            Backend::Userspace(userspace) => userspace.sessions.handshake_age(key),
+        }
+    }
+
     async fn readable(&self) -> io::Result<()> {
         match self {
             Backend::Kernel(kernel) => kernel.readable().await,
@@ -205,7 +212,7 @@ impl Tunnel {
     async fn respond(&mut self, request: Request) -> io::Result<Value> {
         Ok(match request {
             Request::Apply(settings) => to_value(self.configure(*settings).await?)?,
-            Request::Findings => to_value(self.transport.findings())?,
+            Request::Findings => to_value(self.transport.findings(|key| self.backend.handshake_age(key)))?,
             Request::Status => to_value(self.status())?,
             Request::Activate => {
                 self.transport.activate_all();
@@ -227,12 +234,11 @@ impl Tunnel {
 
     fn status(&self) -> Status {
         let transport = &self.transport;
-        let (backend, peers) = match &self.backend {
-            Backend::Kernel(kernel) => (status::Backend::Kernel, transport.peers(|key| kernel.handshake_age(key))),
-            Backend::Userspace(userspace) => {
-                (status::Backend::Userspace, transport.peers(|key| userspace.sessions.handshake_age(key)))
-            }
+        let backend = match self.backend {
+            Backend::Kernel(_) => status::Backend::Kernel,
+            Backend::Userspace(_) => status::Backend::Userspace,
         };
+        let peers = transport.peers(|key| self.backend.handshake_age(key));
         let exceptions = transport.config.exceptions.clone();
         Status { backend, peers, relays: transport.relays.status(), dropped: transport.dropped, exceptions }
     }

@@ -100,6 +100,7 @@ impl Transport {
         }
         self.proofs.configure(&config.peers, rand::random);
         self.send_challenges();
+        config.checked.iter().for_each(|key| self.activate(*key));
     }
 
     pub(crate) fn key_of(&self, name: &str) -> Option<PublicKey> {
@@ -292,6 +293,7 @@ impl Transport {
             self.discover();
         }
         self.send_challenges();
+        self.config.clone().checked.iter().for_each(|key| self.activate(*key));
         self.local.relays = self.relays.prune();
         let public = BTreeSet::from_iter(self.relays.public_endpoints());
         let private = self.interfaces.iter().filter(|address| !public.contains(address));
@@ -315,21 +317,30 @@ impl Transport {
         }
     }
 
-    pub(crate) fn findings(&self) -> Findings {
+    pub(crate) fn findings(&self, handshake_age: impl Fn(PublicKey) -> Option<Duration>) -> Findings {
+        let is_verified = |key: &PublicKey| self.working(*key, handshake_age(*key)).is_some_and(Chosen::is_verified);
         let reduced = self.mtus.iter().filter(|(_, mtu)| **mtu < self.config.mtu);
         let named = |proof: Challenge| Some((self.contacts.get(&proof.peer)?.peer.name.clone(), proof.address));
         Findings {
             mtus: reduced.map(|(key, mtu)| (*key, *mtu)).collect(),
             proven: self.proofs.proven().filter_map(named).collect(),
+            verified: self.config.checked.iter().copied().filter(is_verified).collect(),
         }
+    }
+
+    /// The chosen path, unless it is known to carry no traffic.
+    fn working(&self, key: PublicKey, handshake_age: Option<Duration>) -> Option<Chosen> {
+        if handshake_age? >= SESSION_VALID_FOR {
+            return None;
+        }
+        self.chosen(key).filter(|chosen| chosen.is_delivering != Some(false))
     }
 
     pub(crate) fn peers(&self, handshake_age: impl Fn(PublicKey) -> Option<Duration>) -> Vec<status::Peer> {
         let status = |peer: &Peer| {
             let paths = self.contacts.get(&peer.key).map(|contact| &contact.paths);
             let (chosen, age) = (self.chosen(peer.key), handshake_age(peer.key));
-            let has_session = age.is_some_and(|age| age < SESSION_VALID_FOR);
-            let working = chosen.filter(|chosen| has_session && chosen.is_delivering != Some(false));
+            let working = self.working(peer.key, age);
             let (path, via) = match working.map(|chosen| chosen.path) {
                 Some(Path::Direct(address)) => (PathState::Direct, Some(address.to_string())),
                 Some(Path::Relay(id)) => (PathState::Relayed, self.relays.name(id)),
@@ -343,7 +354,7 @@ impl Transport {
                 round_trip_microseconds: chosen.map(|chosen| chosen.round_trip.as_micros() as u64),
                 handshake_age_seconds: age.map(|age| age.as_secs()),
                 mtu: self.mtus.get(&peer.key).copied(),
-                verified: working.is_some_and(|chosen| chosen.is_delivering == Some(true)),
+                verified: working.is_some_and(Chosen::is_verified),
                 direct_fault: paths.and_then(|paths| paths.direct_fault(self.now)),
             }
         };

@@ -108,7 +108,11 @@ async fn wait(rest: &Rest, progress: impl Fn(&str, &Worker) -> Option<&'static s
             return Ok(());
         }
         if started.elapsed() > WAIT_MAX {
-            bail!("the change continues, but still waits for {}; see `kubectl describe node`", pending.join(", "));
+            bail!(
+                "the change continues, but still waits for {}; see `balsa network status`. A node stays in the phase \
+                 Accepting, and sends plain text, until its paths to the other nodes work",
+                pending.join(", ")
+            );
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

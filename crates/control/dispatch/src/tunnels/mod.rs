@@ -210,8 +210,14 @@ impl Switch {
         }
         self.nodes.retain(|key, _| view.get(key).is_some());
         let settings = Settings::of(view);
+        let phase = Phase::of_cluster(settings.is_on, self.nodes.values().copied());
+        let mut absent = Vec::new();
+        if phase == Phase::Sending {
+            absent.extend(self.nodes.iter().filter(|(_, node)| !node.is_ready).map(|(key, _)| key.name.clone()));
+        }
         self.entry = model::Encryption {
-            phase: Phase::of_cluster(settings.is_on, self.nodes.values().copied()),
+            phase,
+            absent,
             relays: settings.relays.clone().unwrap_or_default(),
             relaying: Relaying { bytes_per_second: settings.relay_bytes_per_second },
             key_rotation: settings.key_rotation.clone(),

@@ -90,6 +90,12 @@ pub struct Chosen {
     pub is_delivering: Option<bool>,
 }
 
+impl Chosen {
+    pub fn is_verified(self) -> bool {
+        self.is_delivering == Some(true)
+    }
+}
+
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {

@@ -87,8 +87,7 @@ fn with_receipts(seed: u64) -> World {
 
 /// Whether both nodes have seen their packets arrive on such a path.
 fn delivers(world: &World, is_direct: bool) -> bool {
-    let is_such =
-        |chosen: Chosen| matches!(chosen.path, Path::Direct(_)) == is_direct && chosen.is_delivering == Some(true);
+    let is_such = |chosen: Chosen| matches!(chosen.path, Path::Direct(_)) == is_direct && chosen.is_verified();
     world.nodes.iter().all(|node| node.paths.chosen().is_some_and(is_such))
 }
 

@@ -95,7 +95,7 @@ impl Encryption {
             rules: None,
             applied: None,
             findings: Findings::default(),
-            known: Known { proven: stored_proofs.clone() },
+            known: Known { proven: stored_proofs.clone(), ..Known::default() },
             stored_proofs,
             has_pinned: false,
             failing_since: None,
@@ -105,6 +105,7 @@ impl Encryption {
 
     /// Turns a plain host plan into that of the cluster's phase. `masters` are their relays.
     pub(crate) fn plan(&mut self, cluster: &Cluster, node: &str, links: &[Link], masters: &[String], host: &mut Host) {
+        (self.known.applied, self.known.verified) = (self.report.borrow().phase, self.findings.verified.clone());
         self.known.proven.extend(self.findings.proven.iter().cloned());
         self.known.proven.retain(|(name, address)| {
             cluster.nodes.get(name.as_str()).is_some_and(|listed| listed.addresses.contains(address))

@@ -28,6 +28,8 @@ pub const PINNED_MARK: u32 = 0x100;
 pub const HOST_MARK: u32 = 0x80;
 /// The bit of the connection mark that means "this leads to the API, which has TLS, and stays outside the tunnel".
 pub const API_MARK: u32 = 0x10;
+/// Checking all pairs would cost the square of the number of nodes.
+const CHECKED_MAX: usize = 32;
 
 /// What the nftables rules depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,6 +61,10 @@ pub struct Plan {
 pub struct Known {
     /// The addresses at which other nodes, by name, have responded to this node's challenges.
     pub proven: BTreeSet<(String, IpAddr)>,
+    /// The phase that this worker has applied since it started.
+    pub applied: Option<Phase>,
+    /// The peers of `Config::checked` that have received this node's packets.
+    pub verified: BTreeSet<PublicKey>,
 }
 
 struct Inputs<'a> {
@@ -182,17 +188,35 @@ impl Inputs<'_> {
     }
 }
 
+/// The peers whose paths must work before this node moves its traffic into the tunnel: the next ones by name.
+fn peers_to_check(cluster: &Cluster, name: &str, known: &Known) -> Vec<PublicKey> {
+    let settings = &cluster.settings.encryption;
+    if settings.phase != Phase::Sending || known.applied != Some(Phase::Accepting) {
+        return Vec::new();
+    }
+    let (before, after): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|(other, _)| other.as_str() < name);
+    let others =
+        after.into_iter().chain(before).filter(|(other, _)| *other != name && !settings.absent.contains(other));
+    others.filter_map(|(_, node)| node.tunnel).map(|identity| identity.key).take(CHECKED_MAX).collect()
+}
+
 /// `None` while encryption is off. `plain` is the result of `host::plan`.
 pub fn plan(cluster: &Cluster, name: &str, links: &[Link], known: &Known, plain: &Host) -> Option<Plan> {
-    let (phase, own) = (cluster.settings.encryption.phase, cluster.nodes.get(name)?);
+    let (mut phase, own) = (cluster.settings.encryption.phase, cluster.nodes.get(name)?);
     if phase == Phase::Off {
         return None;
+    }
+    let mut checked = peers_to_check(cluster, name, known);
+    if checked.iter().all(|peer| known.verified.contains(peer)) {
+        checked.clear();
+    } else {
+        phase = Phase::Accepting;
     }
     let inputs = Inputs { cluster, name, own, links, known, phase };
     let present = own.addresses.iter().copied().filter(|address| inputs.has_address(*address)).collect();
     let mut plan = Plan {
         rules: Rules { phase, own: present, ..Rules::default() },
-        config: inputs.config(),
+        config: Config { checked, ..inputs.config() },
         tunnel_addresses: own.pod_cidrs.iter().map(IpNet::network).collect(),
         problems: Vec::new(),
     };

@@ -121,6 +121,28 @@ fn a_proof_puts_an_address_into_the_tunnel_unless_the_node_has_no_key() {
 }
 
 #[test]
+fn a_node_starts_sending_only_when_its_paths_to_the_ready_nodes_work() {
+    let (mut worker, ..) = planned(Phase::Sending, &MIXED);
+    for (applied, verified, absent, expected) in [
+        (Some(Phase::Accepting), &[2][..], &[][..], Phase::Accepting),
+        (Some(Phase::Accepting), &[2, 3], &[], Phase::Sending),
+        (Some(Phase::Accepting), &[2], &["n3"], Phase::Sending),
+        (Some(Phase::Sending), &[], &[], Phase::Sending),
+        // The others can be enforcing, on their way to `Off`.
+        (None, &[], &[], Phase::Sending),
+    ] {
+        worker.cluster.settings.encryption.absent = absent.iter().map(|name| (*name).into()).collect();
+        let known =
+            Known { applied, verified: verified.iter().map(|n| PublicKey([*n; 32])).collect(), ..Known::default() };
+        let plan = encryption::plan(&worker.cluster, "n1", &[], &known, &Host::default()).unwrap();
+        assert_eq!(
+            (plan.rules.phase, plan.config.checked.len()),
+            (expected, if expected == Phase::Sending { 0 } else { 2 })
+        );
+    }
+}
+
+#[test]
 fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
     let (_, plan, _) = planned(Phase::Enforced, &[MIXED[0], MIXED[1], MIXED[1]]);
     assert_eq!((plan.rules.hosts.len(), plan.problems.len()), (1, 1));
