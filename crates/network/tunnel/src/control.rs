@@ -19,7 +19,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// In the worker's run directory.
 pub(crate) const SOCKET: &str = "tunnel.sock";
@@ -95,8 +95,22 @@ impl Process<'_> {
         self.call(Request::Status).await
     }
 
-    pub async fn activate(self) -> io::Result<()> {
-        self.call(Request::Activate).await
+    /// Sends traffic to all peers, and returns the status once each path is verified or has had its time.
+    pub async fn check(self) -> io::Result<Status> {
+        /// Enough to open two NATs and to complete a handshake.
+        const CHECK_MIN: Duration = Duration::from_millis(1_500);
+        /// Enough to give up a path that drops WireGuard's packets.
+        const CHECK_MAX: Duration = Duration::from_secs(5);
+        let started = Instant::now();
+        self.call::<()>(Request::Activate).await?;
+        sleep(CHECK_MIN).await;
+        loop {
+            let status = self.status().await?;
+            if status.peers.iter().all(|peer| peer.verified) || started.elapsed() >= CHECK_MAX {
+                return Ok(status);
+            }
+            sleep(mesh::paths::POLL_EVERY * 5).await;
+        }
     }
 
     /// The process that listens on the socket.

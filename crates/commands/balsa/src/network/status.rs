@@ -7,7 +7,7 @@ use cli_support::output::Format;
 use cli_support::rest::Rest;
 use futures::StreamExt;
 use mesh::Phase;
-use mesh::status::{Backend, PathState, Peer, Status};
+use mesh::status::{Backend, Exception, PathState, Peer, Status};
 use serde::Serialize;
 
 /// Checking all pairs costs the square of the number of nodes.
@@ -45,14 +45,15 @@ async fn ask(rest: &Rest, (name, worker): (String, Worker), page: &str, is_on: b
     node
 }
 
-fn problem(tunnel: &Status) -> Option<&'static str> {
-    if tunnel.peers.iter().all(|peer| peer.path != PathState::Unreachable) {
-        return None;
+fn problem(tunnel: &Status) -> Option<String> {
+    if tunnel.peers.iter().any(|peer| peer.path == PathState::Unreachable) {
+        if tunnel.relays.iter().any(|relay| relay.carries_data) {
+            return Some("a peer is unreachable; run `balsa doctor` on both nodes".into());
+        }
+        return Some("no reachable member relays; check `relays` in the ConfigMap kube-system/balsa-network".into());
     }
-    if tunnel.relays.iter().any(|relay| relay.carries_data) {
-        return Some("a peer is unreachable; run `balsa doctor` on both nodes");
-    }
-    Some("no reachable member relays; check `relays` in the ConfigMap kube-system/balsa-network")
+    let (peer, fault) = tunnel.peers.iter().find_map(|peer| Some((peer, peer.direct_fault?)))?;
+    Some(format!("the direct path to {} {}", peer.name, fault.description()))
 }
 
 fn node_row(node: &NodeStatus) -> Vec<Option<String>> {
@@ -63,7 +64,7 @@ fn node_row(node: &NodeStatus) -> Vec<Option<String>> {
         tunnel.map(|tunnel| if tunnel.backend == Backend::Kernel { "kernel" } else { "userspace" }.into()),
         Some(if node.behind_nat { "yes" } else { "no" }.into()),
         tunnel.map(|tunnel| tunnel.relays.iter().filter(|relay| relay.carries_data).count().to_string()),
-        node.error.clone().or_else(|| problem(tunnel?).map(String::from)),
+        node.error.clone().or_else(|| problem(tunnel?)),
     ]
 }
 
@@ -77,6 +78,23 @@ fn path_row(from: &str, peer: &Peer) -> Vec<Option<String>> {
         peer.handshake_age_seconds.map(|age| format!("{age}s ago")),
         peer.mtu.map(|mtu| mtu.to_string()),
     ]
+}
+
+fn exception_row(from: &str, exception: &Exception) -> Vec<Option<String>> {
+    let Exception { node, address, reason } = exception;
+    [from, node, &address.to_string(), reason.effect(), reason.description()].map(|text| Some(text.into())).into()
+}
+
+fn print_exceptions(nodes: &[NodeStatus]) {
+    let mut rows = Vec::new();
+    for node in nodes {
+        let exceptions = node.tunnel.iter().flat_map(|tunnel| &tunnel.exceptions);
+        rows.extend(exceptions.map(|exception| exception_row(&node.name, exception)));
+    }
+    if !rows.is_empty() {
+        table(&["FROM", "TO", "ADDRESS", "POD TRAFFIC", "REASON"], rows.into_iter());
+    }
+    println!("\nOutside the tunnel on every node: the API, which uses TLS, and the hosts' own connections.");
 }
 
 /// Workers choose some of the text, which must not control the terminal.
@@ -118,6 +136,7 @@ pub(super) async fn print(rest: &Rest, names: &[String], output: Format) -> Resu
             .iter()
             .flat_map(|node| node.tunnel.iter().flat_map(|one| &one.peers).map(|peer| path_row(&node.name, peer)));
         table(&["FROM", "TO", "PATH", "VIA", "ROUND TRIP", "HANDSHAKE", "MTU"], paths);
+        print_exceptions(&nodes);
     }
     Ok(())
 }
@@ -130,5 +149,14 @@ mod tests {
     fn a_missing_relay_is_a_problem_only_if_a_peer_needs_it() {
         let of = |path: &str| problem(&serde_json::from_value(objects::json!({"peers": [{"path": path}]})).unwrap());
         assert!(of("direct").is_none() && of("unreachable").unwrap().contains("`relays`"));
+    }
+
+    #[test]
+    fn a_relayed_path_says_what_is_wrong_with_the_direct_one() {
+        let status = objects::json!({"peers": [{"name": "a", "path": "relayed", "directFault": "lossy"}]});
+        assert_eq!(
+            problem(&serde_json::from_value(status).unwrap()).unwrap(),
+            "the direct path to a loses many packets"
+        );
     }
 }

@@ -6,7 +6,7 @@ use cli_support::rest::Rest;
 use member::config::{MasterConfig, WorkerConfig};
 use member::files::DataDir;
 use mesh::PORT;
-use mesh::status::{PathState, Status};
+use mesh::status::{PathFault, PathState, Status};
 use netplan::registration::Registration;
 use objects::kinds::node::{CAPABILITY_NETWORK, has_capability, internal_addresses};
 use std::net::IpAddr;
@@ -39,8 +39,35 @@ fn unencrypted(addresses: impl Iterator<Item = IpAddr>) -> Option<Finding> {
     Some(Finding::new(Level::Warning, CHECK, message, "Run `balsa network encryption on`."))
 }
 
+/// The direct paths that pass probes and not the traffic, and the addresses that pods cannot reach.
+fn of_faults(status: &Status) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for fault in [PathFault::DropsWireGuard, PathFault::Lossy] {
+        for (path, effect) in [
+            (PathState::Relayed, "a relay carries that traffic"),
+            (PathState::Direct, "no relay works better"),
+            (PathState::Unreachable, "no relay works either"),
+        ] {
+            let peers = status.peers.iter().filter(|peer| peer.direct_fault == Some(fault) && peer.path == path);
+            let Some(names) = list(peers.map(|peer| &peer.name)) else { continue };
+            let message = format!("the direct path to {names} {}, and {effect}", fault.description());
+            let remedy = format!("Check the lines and the firewalls between the nodes for udp/{PORT}.");
+            findings.push(Finding::new(Level::Warning, CHECK, message, remedy));
+        }
+    }
+    let dropped = status.exceptions.iter().filter(|exception| exception.reason.is_dropped());
+    if let Some(addresses) = list(dropped.map(|exception| format!("{} of {}", exception.address, exception.node))) {
+        let message = format!("pods cannot reach the address {addresses}");
+        findings.push(Finding::new(Level::Warning, CHECK, message, "`balsa network status` gives the reason."));
+    }
+    findings
+}
+
 fn of_tunnel(status: &Status) -> Vec<Finding> {
-    let peers = |path| list(status.peers.iter().filter(|peer| peer.path == path).map(|peer| &peer.name));
+    let peers = |path| {
+        let without_fault = status.peers.iter().filter(|peer| peer.direct_fault.is_none());
+        list(without_fault.filter(|peer| peer.path == path).map(|peer| &peer.name))
+    };
     let open_port = format!("Allow udp/{PORT} between the nodes, or forward it on one of their routers.");
     let mut findings = Vec::new();
     if status.relays.is_empty() {
@@ -64,6 +91,7 @@ fn of_tunnel(status: &Status) -> Vec<Finding> {
         let message = format!("neither udp/{PORT} nor a relay reaches {names}");
         findings.push(Finding::new(Level::Warning, CHECK, message, format!("Check that they run. {open_port}")));
     }
+    findings.extend(of_faults(status));
     if findings.is_empty() {
         findings.push(Finding::ok(CHECK, "the tunnel has a direct path to every other node"));
     }
@@ -73,8 +101,8 @@ fn of_tunnel(status: &Status) -> Vec<Finding> {
 fn probe(worker: &WorkerConfig) -> Result<Status> {
     let run_dir = DataDir(worker.data_dir.clone()).run_dir()?;
     cli_support::multi_thread("doctor", 1)?.block_on(async {
-        Process(&run_dir).activate().await?;
-        tokio::time::sleep(PROBE_TIME).await;
+        let (checked, ()) = tokio::join!(Process(&run_dir).check(), tokio::time::sleep(PROBE_TIME));
+        checked?;
         Ok(Process(&run_dir).status().await?)
     })
 }
@@ -126,5 +154,22 @@ mod tests {
         let findings = of_tunnel(&serde_json::from_value(status).unwrap());
         assert!(findings[0].message.contains("udp/6443"));
         assert!(findings[1].message.starts_with("udp/51871 is blocked on the way to a,"));
+    }
+
+    #[test]
+    fn a_path_that_passes_only_probes_is_not_called_blocked_or_direct() {
+        let relay =
+            objects::json!({"name": "m", "address": "192.0.2.1:6443", "carriesData": true, "reflected": "192.0.2.2:1"});
+        let peers = objects::json!([{"name": "a", "path": "relayed", "directFault": "dropsWireGuard"}]);
+        let exceptions = objects::json!([{"node": "b", "address": "192.0.2.3", "reason": "unproven"}]);
+        let status = objects::json!({"relays": [relay], "peers": peers, "exceptions": exceptions});
+        let findings = of_tunnel(&serde_json::from_value(status).unwrap());
+        assert_eq!(
+            Vec::from_iter(findings.iter().map(|finding| finding.message.as_str())),
+            [
+                "the direct path to a drops WireGuard's packets, and a relay carries that traffic",
+                "pods cannot reach the address 192.0.2.3 of b"
+            ]
+        );
     }
 }

@@ -3,19 +3,14 @@
 use super::State;
 use mesh::status::{PathState, Status};
 use std::io;
-use std::time::Duration;
 use telemetry::Scrape;
 use tunnel::control::Process;
-
-/// Enough to open two NATs and to complete a handshake.
-const CHECK_TIME: Duration = Duration::from_millis(1_500);
 
 fn status(state: &State, checks_idle_peers: bool) -> io::Result<Status> {
     let process = Process(&state.options.network.as_ref().ok_or(io::ErrorKind::NotFound)?.run_dir);
     tokio::runtime::Handle::current().block_on(async {
         if checks_idle_peers {
-            process.activate().await?;
-            tokio::time::sleep(CHECK_TIME).await;
+            return process.check().await;
         }
         process.status().await
     })
