@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use cli_support::connection::{self, Where};
 use cli_support::kubeconfig;
 use client::Access;
-use member::config::MasterConfig;
+use member::config::{MasterConfig, PUBLIC_CONTEXT};
 use pki::Credential;
 use protos::cluster as pb;
 use protos::cluster::certificate_authority_client::CertificateAuthorityClient;
@@ -34,8 +34,9 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let access = match &args.config {
-        Some(config) => member::own_access(&MasterConfig::load(config)?).inspect(cli_support::starting::wait)?,
+    let config = args.config.as_deref().map(MasterConfig::load).transpose()?;
+    let access = match &config {
+        Some(config) => member::own_access(config).inspect(cli_support::starting::wait)?,
         None => args.at.access()?,
     };
     let (key, csr) = pki::signing_request(&args.name, &[])?;
@@ -44,7 +45,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         CertificateAuthorityClient::new(channel).issue(request.clone()).await
     })?;
     let status = connection::present_status(&access)?;
-    let servers = servers(&connection::present(access, &status), &status);
+    let known = access.servers.iter().find(|server| server.name == PUBLIC_CONTEXT).map(|server| server.address.clone());
+    let public = config.as_ref().and_then(MasterConfig::public_server).or(known);
+    let mut servers = servers(&connection::present(access, &status), &status);
+    if let Some(public) = public {
+        servers.retain(|(_, address)| *address != public);
+        servers.insert(0, (PUBLIC_CONTEXT.into(), public));
+    }
     let current = servers.first().map(|(name, _)| name.clone()).unwrap_or_default();
     let credential = Credential { certificate: issued.certificate, key };
     let document = kubeconfig::document(&servers, &current, &issued.ca, &credential);

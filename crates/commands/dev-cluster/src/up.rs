@@ -36,6 +36,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         profile: topology.profile.clone(),
         vip: (topology.mode == Mode::Namespaces).then(vip),
         join,
+        public_address: None,
         alt_names: Vec::new(),
         pod_network: topology.pod_network(),
         service_network: String::new(),

@@ -44,7 +44,7 @@ impl Administrator {
 
     pub(crate) fn write_kubeconfig(&self, config: &MasterConfig) -> Result<()> {
         let dir = DataDir::create(&config.data_dir)?;
-        let (_held, servers) = (dir.hold()?, [("balsa".to_string(), config.server())]);
+        let (_held, servers) = (dir.hold()?, config.contexts());
         dir.write("admin.kubeconfig", &kubeconfig::document(&servers, "balsa", &self.ca, &self.credential))
     }
 }

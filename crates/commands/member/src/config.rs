@@ -2,6 +2,7 @@
 
 pub use crate::api_config::{Audit, Limits, Oidc};
 use crate::encryption::{Encryption, KeyFile};
+pub use crate::public_address::PublicAddress;
 use agent::ImageThresholds;
 use anyhow::{Context, Result, bail};
 use objects::network;
@@ -11,6 +12,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// What a kubeconfig calls the public address of a master.
+pub const PUBLIC_CONTEXT: &str = "balsa-public";
 
 /// The configuration file of a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,6 +26,10 @@ pub struct MasterConfig {
     pub data_dir: PathBuf,
     /// IP address or host name, without a port, at which other hosts reach this master. Required.
     pub address: String,
+    /// IP address or host name at which other sites reach this master through NAT, a port forward or a load balancer, with
+    /// `:PORT` if that is not `apiPort`. It is added to the certificate and to kubeconfigs. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_address: Option<PublicAddress>,
     /// TCP port of the API (REST and gRPC), used by clients and workers. Default: 6443.
     #[serde(default = "default_api_port")]
     pub api_port: u16,
@@ -681,6 +689,22 @@ impl MasterConfig {
         self.vip.as_ref().map_or(self.api_addr(), |vip| vip.server(self.api_port))
     }
 
+    /// Where other sites reach this master.
+    pub fn public_server(&self) -> Option<String> {
+        self.public_address.as_ref().map(|public| host_port(&public.host, public.port.unwrap_or(self.api_port)))
+    }
+
+    /// The contexts of a kubeconfig for this host, which may not reach its own public address.
+    pub fn contexts(&self) -> Vec<(String, String)> {
+        let mut contexts = vec![("balsa".to_string(), self.server())];
+        // The virtual IP exists only while there is a leader.
+        if self.server() != self.api_addr() {
+            contexts.push((self.name.clone(), self.api_addr()));
+        }
+        contexts.extend(self.public_server().map(|server| (PUBLIC_CONTEXT.to_string(), server)));
+        contexts
+    }
+
     pub fn peer_addr(&self) -> String {
         host_port(&self.address, self.peer_port)
     }
@@ -698,6 +722,7 @@ impl MasterConfig {
     pub fn alt_names(&self) -> Vec<String> {
         let mut names = self.alt_names.clone();
         names.push(self.address.clone());
+        names.extend(self.public_address.iter().map(|public| public.host.clone()));
         names.extend(self.vip.iter().map(|vip| vip.address.to_string()));
         names.push(format!("kubernetes.default.svc.{}", network::CLUSTER_DOMAIN));
         names.extend(self.network().0.api_address().map(|address| address.to_string()));
@@ -912,5 +937,15 @@ mod tests {
             let told = check(address, prefix, interface);
             assert!(told.contains(field), "{address}/{prefix} {interface}: {told}");
         }
+    }
+
+    #[test]
+    fn a_public_address_is_in_the_certificate_and_is_not_the_hosts_own_context() {
+        let fields =
+            json!({"name": "m", "dataDir": "/x", "address": "10.0.0.1", "publicAddress": "shop.example:16443"});
+        let config: MasterConfig = serde_json::from_value(fields).unwrap();
+        assert!(config.alt_names().contains(&"shop.example".into()));
+        let expected = [("balsa", "10.0.0.1:6443"), (PUBLIC_CONTEXT, "shop.example:16443")];
+        assert_eq!(config.contexts(), expected.map(|(name, server)| (name.into(), server.into())));
     }
 }

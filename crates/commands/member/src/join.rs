@@ -89,10 +89,7 @@ pub fn first_credentials(dir: &DataDir, config: &MasterConfig, authority: &Autho
     let own = authority.issue(Role::Master, &config.name, &config.alt_names())?;
     dir.save_credential(Role::Master.name(), &own, ca)?;
     let admin = authority.issue(Role::Admin, "admin", &[])?;
-    // Its own address besides: the common one is there once a master holds it.
-    let mut servers = vec![("balsa".to_string(), config.server())];
-    servers.extend((config.server() != config.api_addr()).then(|| (config.name.clone(), config.api_addr())));
-    dir.write("admin.kubeconfig", &kubeconfig::document(&servers, "balsa", ca, &admin))
+    dir.write("admin.kubeconfig", &kubeconfig::document(&config.contexts(), "balsa", ca, &admin))
 }
 
 /// A machine that lost its power says nothing: calls to it end after two of these. (Members that catch up are waited

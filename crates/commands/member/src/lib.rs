@@ -14,6 +14,7 @@ mod host;
 pub mod image_source;
 pub mod join;
 mod own_access;
+mod public_address;
 #[cfg(test)]
 mod reference;
 pub mod renewal;

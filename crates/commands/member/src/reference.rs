@@ -50,7 +50,7 @@ fn rows(structs: &BTreeMap<&str, Vec<Field>>, name: &str, prefix: &str) -> Strin
         let is_list = ty.starts_with("Vec<");
         let shown = match inner {
             _ if is_list => "list",
-            "String" | "IpAddr" | "CloudProvider" => "string",
+            "String" | "IpAddr" | "CloudProvider" | "PublicAddress" => "string",
             "PathBuf" => "path",
             "bool" => "boolean",
             "u8" | "u16" | "u32" | "u64" | "usize" | "i64" => "integer",

@@ -50,11 +50,6 @@ pub struct Relaying {
 impl Config {
     /// Whether outer packets may be sent to an address. An inner address would lead back into the tunnel.
     pub fn is_outer(&self, address: IpAddr) -> bool {
-        let is_special = match address {
-            IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-            IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
-        };
-        let is_inner = self.inner_networks.iter().any(|network| network.contains(&address));
-        !(is_special || is_inner || address.is_loopback() || address.is_multicast() || address.is_unspecified())
+        crate::is_routable(address) && !self.inner_networks.iter().any(|network| network.contains(&address))
     }
 }

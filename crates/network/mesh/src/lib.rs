@@ -31,6 +31,15 @@ pub const OVERHEAD_BYTES: u16 = 40 + 8 + WIREGUARD_BYTES;
 pub const MTU_MIN: u16 = 1_280;
 pub const MTU_MAX: u16 = 9_000;
 
+/// Whether an address can belong to one host, and be reached from another link.
+pub fn is_routable(address: IpAddr) -> bool {
+    let is_special = match address {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+    };
+    !(is_special || address.is_loopback() || address.is_multicast() || address.is_unspecified())
+}
+
 /// Whether an address is from a range that the Internet does not route.
 pub fn is_private(address: IpAddr) -> bool {
     match address {
