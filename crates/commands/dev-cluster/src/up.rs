@@ -63,6 +63,7 @@ fn worker_config(
         name: name.into(),
         data_dir: cluster.data(name).0,
         address: cluster.topology.own_address(name),
+        public_address: None,
         secondary_address: match cluster.topology.nat {
             Some(_) => None,
             None => cluster.topology.ipv6_of(&cluster.topology.address(name)).and_then(|text| text.parse().ok()),

@@ -243,6 +243,10 @@ pub struct WorkerConfig {
     /// This node's address in the other IP family, for a dual-stack cluster. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary_address: Option<IpAddr>,
+    /// IP address or host name at which other sites reach this node through NAT or port forwards. It becomes the Node's
+    /// `ExternalIP` or `ExternalDNS`, and is published for Ingresses and LoadBalancer Services. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_address: Option<PublicAddress>,
     /// File that lists the upstream DNS servers and search domains. Default: `/etc/resolv.conf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolv_conf: Option<PathBuf>,
@@ -776,6 +780,16 @@ impl WorkerConfig {
             && first.is_ipv4() == second.is_ipv4()
         {
             bail!("secondaryAddress: {second} must be of the other IP family than address ({first})");
+        }
+        if let Some(public) = &config.public_address {
+            if public.port.is_some() {
+                bail!("publicAddress: a worker's public address has no port; specify {}", public.host);
+            }
+            if config.cloud_provider.is_some() {
+                bail!(
+                    "publicAddress: with cloudProvider, the cloud controller manager sets the Node's addresses; remove one"
+                );
+            }
         }
         if let Some(path) = config.resolv_conf.as_ref().filter(|path| !path.is_file()) {
             bail!("resolvConf: {} is not a file; remove the field to use /etc/resolv.conf", path.display());

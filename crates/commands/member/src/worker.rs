@@ -366,6 +366,7 @@ async fn serve(
         name: config.name.clone(),
         address: config.address.clone(),
         secondary_address: config.secondary_address,
+        public_address: config.public_address.as_ref().map(|public| public.host.clone()),
         labels: config.labels.clone(),
         taints: config.taints.iter().map(|t| (t.key.clone(), t.value.clone(), t.effect.clone())).collect(),
         reserved_cpu_milli: quantity(&config.reserved.cpu).milli(),

@@ -90,7 +90,7 @@ impl Destinations {
         Destinations {
             is_complete: true,
             networks: [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat(),
-            nodes: cluster.nodes.values().flat_map(|node| node.addresses.iter().copied()).collect(),
+            nodes: cluster.nodes.values().flat_map(|node| node.addresses.iter().chain(&node.public).copied()).collect(),
             load_balancers: externals.flat_map(|external| external.load_balancer_ips.iter().copied()).collect(),
             exposed,
             isolated_ingress: isolated("Ingress"),

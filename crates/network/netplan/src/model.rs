@@ -84,6 +84,9 @@ pub struct TunnelIdentity {
 pub struct Node {
     /// The first one is the primary address.
     pub addresses: Vec<IpAddr>,
+    /// Its `ExternalIP` addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<IpAddr>,
     /// The host's addresses with their prefix lengths. Before feature level 6, a worker reports only `addresses` here.
     pub links: Vec<IpNet>,
     pub pod_cidrs: Vec<IpNet>,

@@ -49,6 +49,7 @@ pub fn node(node: &Value) -> model::Node {
     let links = node.annotation(objects::kinds::node::LINKS).unwrap_or("");
     model::Node {
         addresses: objects::kinds::node::internal_addresses(node),
+        public: objects::kinds::node::external_addresses(node),
         links: links.split(',').filter_map(|link| link.parse().ok()).collect(),
         pod_cidrs: parsed(Node::of(node).spec().pod_cidrs()),
         zone: node.label(ZONE).unwrap_or("").into(),

@@ -272,6 +272,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
     let metrics_port = monitor::port::open(&shared.monitor, &shared.node.metrics_port).await;
     shared.check_health().await;
     fitness::check(&shared.node).await;
+    node::addresses::resolve_public(&shared.node).await;
     for (reason, message) in &shared.options.host.notices {
         shared.events.about_node(Event::warning(reason, message));
     }
@@ -314,6 +315,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| volumes::jobs::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| node::protection::keep(&shared.protection)) => {}
             () = tasks::supervised(|| fitness::keep(&shared.node)) => {}
+            () = tasks::supervised(|| node::addresses::keep(&shared.node)) => {}
             () = tasks::supervised(|| pod::sizes::keep(&shared)) => {}
             () = tasks::supervised(|| node::devices::keep(&shared.node)) => {}
         }

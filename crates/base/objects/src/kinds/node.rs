@@ -151,6 +151,12 @@ pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
         .collect()
 }
 
+/// The `ExternalIP` addresses of a node.
+pub fn external_addresses(node: &Value) -> Vec<IpAddr> {
+    let external = Node::of(node).status().addresses().iter().filter(|address| address.type_() == "ExternalIP");
+    external.filter_map(|address| address.address().parse().ok()).collect()
+}
+
 /// The status of the condition of type `ty` of any object: `True`, `False`, `Unknown` or `""`.
 pub fn condition<'a>(object: &'a Value, ty: &str) -> &'a str {
     crate::views::Conditions::of(object.at("status.conditions")).find(ty).status().as_str()

@@ -1,11 +1,58 @@
 //! The addresses of this host that the masters and the other workers need to know.
 
+use super::State;
 use crate::Options;
 use ipnet::IpNet;
+use objects::{Event, Value, json};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 /// Every worker receives them.
 const LINKS_MAX: usize = 16;
+/// A name of dynamic DNS usually has this time to live.
+const RESOLVE_EVERY: Duration = Duration::from_secs(60);
+const LOOKUP_MAX: Duration = Duration::from_secs(2);
+
+pub(super) fn for_status(state: &State) -> Vec<Value> {
+    let (node, entry) = (&state.options.node, |ty: &str, address: String| json!({"type": ty, "address": address}));
+    let mut all = Vec::from_iter(state.addresses().into_iter().map(|address| entry("InternalIP", address)));
+    all.extend(state.public_ips.lock().iter().map(|address| entry("ExternalIP", address.to_string())));
+    let name = node.public_address.iter().filter(|public| public.parse::<IpAddr>().is_err());
+    all.extend(name.map(|name| entry("ExternalDNS", name.clone())));
+    all.push(entry("Hostname", node.name.clone()));
+    all
+}
+
+/// One address of each family. Debian's /etc/hosts leads a host's own name to loopback.
+fn choose_public(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
+    let mut addresses = Vec::from_iter(found.filter(|address| mesh::is_routable(*address)));
+    addresses.sort();
+    addresses.dedup_by_key(|address| address.is_ipv4());
+    addresses
+}
+
+/// Looks the public address up. After a failure, the earlier result stays.
+pub(crate) async fn resolve_public(state: &State) {
+    let Some(public) = &state.options.node.public_address else { return };
+    let found = tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host((public.as_str(), 0))).await;
+    let addresses = choose_public(found.into_iter().flatten().flatten().map(|address| address.ip()));
+    if addresses.is_empty() {
+        let message = format!("publicAddress: {public} has no usable IP address on this host; check its DNS record");
+        return state.events.about_node(Event::warning("PublicAddressUnknown", message));
+    }
+    *state.public_ips.lock() = addresses;
+}
+
+/// Runs as long as the worker does.
+pub(crate) async fn keep(state: &State) {
+    if state.options.node.public_address.is_none() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(RESOLVE_EVERY).await;
+        resolve_public(state).await;
+    }
+}
 
 /// `all` is the result of `netd::networks`. The node's own addresses come first.
 fn choose_links(mut all: Vec<(String, IpNet)>, own: &[IpAddr], masters: &[SocketAddr]) -> Vec<String> {
@@ -47,5 +94,11 @@ mod tests {
         let masters = ["192.0.2.2:6443", "192.0.2.100:6443"].map(|text| text.parse().unwrap());
         let links = choose_links(all.into(), &[[192, 0, 2, 2].into()], &masters);
         assert_eq!(links, ["192.0.2.2/24", "192.0.2.1/24", "10.0.0.1/16"]);
+    }
+
+    #[test]
+    fn a_public_name_gives_one_usable_address_of_each_family() {
+        let found = ["2001:db8::1", "127.0.1.1", "203.0.113.9", "203.0.113.1"].map(|text| text.parse().unwrap());
+        assert_eq!(choose_public(found.into_iter()), [found[3], found[0]]);
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct State {
     feed: Arc<Mutex<crate::network::feed::Feed>>,
     /// The port of the monitoring pages, once it is open.
     pub(crate) metrics_port: OnceLock<u16>,
+    /// What the public address last resolved to.
+    public_ips: Mutex<Vec<std::net::IpAddr>>,
     /// The node's labels as the masters last told them.
     pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) health: watch::Sender<Option<health::Outage>>,
@@ -70,6 +72,7 @@ impl State {
         network: &crate::network::State,
     ) -> State {
         State {
+            public_ips: Mutex::default(),
             labels: Mutex::default(),
             health: watch::Sender::new(None),
             fitness: watch::Sender::default(),
@@ -97,6 +100,8 @@ pub struct NodeOptions {
     pub address: String,
     /// The node's address in the other IP family.
     pub secondary_address: Option<std::net::IpAddr>,
+    /// An IP address or a name that leads to this host through NAT.
+    pub public_address: Option<String>,
     pub labels: BTreeMap<String, String>,
     /// (key, value, effect).
     pub taints: Vec<(String, String, String)>,
@@ -341,9 +346,6 @@ pub(crate) fn for_admission(state: &State) -> podlife::Node {
 pub(crate) fn status(state: &State) -> Value {
     let options = &state.options.node;
     let machine = &options.machine;
-    let internal = state.addresses().into_iter();
-    let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
-    addresses.push(json!({"type": "Hostname", "address": options.name}));
     let mut status = json!({
         "capacity": {
             "cpu": machine.n_cpus.to_string(), "memory": format!("{}Ki", machine.memory_bytes / 1024),
@@ -351,7 +353,7 @@ pub(crate) fn status(state: &State) -> Value {
             "pods": options.pods_max.to_string(),
         },
         "allocatable": allocatable(options),
-        "addresses": addresses,
+        "addresses": addresses::for_status(state),
         "conditions": conditions::all(state),
         "nodeInfo": {
             "architecture": arch(), "operatingSystem": "linux",

@@ -5,7 +5,7 @@
 
 use super::{KIND, address_claim, claims, has_node_ports, is_headless, needs_health_check, port_at, port_claim};
 use crate::kinds::net::{each, texts};
-use crate::kinds::node::internal_addresses;
+use crate::kinds::node::{external_addresses, internal_addresses};
 use crate::network::{self, AddressRange, Settings, offset_address};
 use crate::strategy::Objects;
 use crate::views::{Endpoints, Service, ServicePort, ServiceType};
@@ -126,7 +126,9 @@ impl Allocator<'_> {
             tcp.filter_map(|port| port_at(&port.tree(), "port")).find(|port| PROTECTED_PORTS.contains(port));
         let mut node_addresses: BTreeSet<IpAddr> = BTreeSet::new();
         if protected.is_some() && !service.spec().external_ips().is_empty() {
-            node_addresses.extend(self.objects.all(registry::NODE).flat_map(|node| internal_addresses(&node.value())));
+            for node in self.objects.all(registry::NODE).map(|node| node.value()) {
+                node_addresses.extend(internal_addresses(&node).into_iter().chain(external_addresses(&node)));
+            }
         }
         let masters =
             self.objects.get(&Key::new(registry::ENDPOINTS, "default", "kubernetes")).map(|stored| stored.parsed());
