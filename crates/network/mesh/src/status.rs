@@ -25,6 +25,7 @@ pub struct Exception {
 #[serde(rename_all = "camelCase")]
 pub enum Reason {
     BehindNat,
+    Public,
     OtherNode,
     Unproven,
     Contested,
@@ -48,6 +49,7 @@ impl Reason {
     pub fn description(self) -> &'static str {
         match self {
             Reason::BehindNat => "a private address behind NAT; use the node's first InternalIP",
+            Reason::Public => "a public address that can also lead to other hosts",
             Reason::OtherNode => "another node has this address; use the node's first InternalIP",
             Reason::Unproven => "the node has not been seen there; allow udp/51871 to it, or correct its `address`",
             Reason::Contested => "several nodes list it; delete an outdated Node, or use the node's first InternalIP",

@@ -273,7 +273,8 @@ impl Transport {
     fn poll(&mut self, key: PublicKey) {
         let n_peers = self.contacts.len();
         let Some(contact) = self.contacts.get_mut(&key) else { return };
-        let pings = contact.paths.poll(self.now, &self.local, &contact.peer.endpoints);
+        let endpoints = contact.peer.endpoints.iter().copied().chain(self.relays.endpoints_of(&contact.peer.name));
+        let pings = contact.paths.poll(self.now, &self.local, &Vec::from_iter(endpoints));
         if contact.paths.take_stall() {
             self.stalled.insert(key);
         }

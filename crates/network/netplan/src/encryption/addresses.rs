@@ -2,6 +2,7 @@
 //!
 //! A worker can report any address, so an address is tunneled only with evidence that the node has it. Without evidence it is
 //! dropped. The exception is a private IPv4 address behind NAT, which can belong to a printer at this node's site.
+//! A public address that several hosts may share is left alone too.
 
 use super::Inputs;
 use crate::model::Node;
@@ -77,7 +78,8 @@ impl<'a> Inputs<'a> {
             return Ok(Evidence::OtherFamily);
         }
         let links = self.link_of(seen_at).zip(self.link_of(address));
-        let shares_nat = self.own.tunnel.is_some_and(|own| own.seen_at == seen_at);
+        let shares_nat =
+            self.own.tunnel.is_some_and(|own| own.seen_at == seen_at) || self.own.public.contains(&seen_at);
         if node.is_unconfirmed() && (shares_nat || links.is_some_and(|(one, other)| one != other)) {
             return Ok(Evidence::Neighbour);
         }
@@ -94,10 +96,11 @@ impl<'a> Inputs<'a> {
         }
         let mut listings = BTreeMap::<IpAddr, Vec<Listing>>::new();
         for (name, node) in &self.cluster.nodes {
-            let mut own = BTreeMap::new();
+            let mut own =
+                BTreeMap::from_iter(node.public.iter().take(ADDRESSES_MAX).map(|ip| (*ip, Err(Reason::Public))));
             // Many nodes can share the address of a router or a load balancer.
             for address in sightings(node).filter(|address| n_seen_at.get(address) == Some(&1)) {
-                if node.has(address) {
+                if node.has(address) || node.public.contains(&address) {
                     own.insert(address, Ok(Evidence::Seen));
                 }
             }

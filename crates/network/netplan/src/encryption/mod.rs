@@ -45,6 +45,8 @@ pub struct Rules {
     pub own: Vec<IpAddr>,
     /// The addresses that other nodes can tunnel to this one.
     pub reachable_at: BTreeSet<IpAddr>,
+    /// Those of them that a router translates on the way outside the tunnel.
+    pub translated: Vec<IpAddr>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -81,7 +83,8 @@ fn in_family(addresses: &[IpAddr], like: IpAddr) -> Option<IpAddr> {
 }
 
 fn endpoints(node: &Node) -> Vec<SocketAddr> {
-    let addresses = node.addresses.iter().take(ADDRESSES_MAX).copied().chain(node.tunnel.map(|one| one.seen_at));
+    let listed = node.addresses.iter().take(ADDRESSES_MAX).chain(node.public.iter().take(ADDRESSES_MAX));
+    let addresses = listed.copied().chain(node.tunnel.map(|one| one.seen_at));
     BTreeSet::from_iter(addresses).into_iter().map(|address| (address, PORT).into()).collect()
 }
 
@@ -130,7 +133,7 @@ impl Inputs<'_> {
             if let Claim::Tunneled(owner) = claim {
                 owned.entry(owner).or_default().push(address);
             }
-            if self.has_address(address) {
+            if self.has_address(address) || claim == Claim::Tunneled(self.name) && self.own.public.contains(&address) {
                 continue;
             }
             plan.rules.hosts.insert(address);
@@ -139,6 +142,8 @@ impl Inputs<'_> {
             }
         }
         plan.rules.reachable_at = owned.get(self.name).into_iter().flatten().chain(&plan.rules.own).copied().collect();
+        let is_translated = |address: &IpAddr| plan.rules.reachable_at.contains(address) && !self.has_address(*address);
+        plan.rules.translated = self.own.public.iter().copied().filter(is_translated).collect();
         owned
     }
 
@@ -146,7 +151,7 @@ impl Inputs<'_> {
         let owned = self.add_hosts(plan);
         let owned_by = |name: &str| owned.get(name).map_or(&[][..], Vec::as_slice);
         let mut unproven = BTreeMap::<String, Vec<IpAddr>>::new();
-        for exception in &plan.config.exceptions {
+        for exception in plan.config.exceptions.iter().filter(|exception| exception.reason != Reason::Public) {
             unproven.entry(exception.node.clone()).or_default().push(exception.address);
         }
         let (mut taken, mut keys) = (Subnets::default(), BTreeSet::from_iter(self.own.tunnel.map(|own| own.key)));

@@ -9,6 +9,7 @@ use crate::BRIDGE;
 use crate::encryption::{API_MARK, HOST_MARK, PINNED_MARK, Rules, TUNNEL_MARK};
 use crate::nft::{Family, Items};
 use mesh::{DEVICE, Phase};
+use std::net::IpAddr;
 
 pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     let Some(rules) = &context.local.encryption else { return };
@@ -65,9 +66,22 @@ fn translate(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     let address = rules.own.iter().find(|address| Family::of(**address) == f);
     let dnat = own.first().zip(address).map(|(own, address)| format!("{f} daddr {} dnat to {address}", own.network()));
     for hook in ["prerouting", "output"] {
-        let lines = Vec::from_iter([format!("type nat hook {hook} priority -99")].into_iter().chain(dnat.clone()));
+        let mut lines = Vec::from_iter([format!("type nat hook {hook} priority -99")].into_iter().chain(dnat.clone()));
+        if let ("prerouting", Some(address)) = (hook, address) {
+            lines.extend(from_public_addresses(rules, *address));
+        }
         items.chain(f, &format!("wg_dnat_{hook}"), &lines);
     }
+}
+
+/// Does for the packets in the tunnel what the node's router does for the others.
+fn from_public_addresses(rules: &Rules, own: IpAddr) -> Vec<String> {
+    let (f, mut lines) = (Family::of(own), Vec::new());
+    for public in rules.translated.iter().filter(|public| Family::of(**public) == f) {
+        let actions = ["meta l4proto . th dport vmap @node_ports", "jump host_ports", &format!("dnat to {own}")];
+        lines.extend(actions.map(|action| format!("iifname \"{DEVICE}\" {f} daddr {public} {action}")));
+    }
+    lines
 }
 
 fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {

@@ -143,6 +143,27 @@ fn a_node_starts_sending_only_when_its_paths_to_the_ready_nodes_work() {
 }
 
 #[test]
+fn a_public_address_is_a_candidate_and_is_tunneled_only_if_one_node_is_seen_there() {
+    let (public, other) = ("203.0.113.2".parse().unwrap(), "203.0.113.3");
+    for (seen_at, is_tunneled) in
+        [(["203.0.113.2", other], true), ([other, "192.0.2.9"], false), (["203.0.113.2"; 2], false)]
+    {
+        let (mut worker, ..) =
+            planned(Phase::Enforced, &[MIXED[0], ("10.0.0.2", seen_at[0]), ("10.0.0.3", seen_at[1])]);
+        worker.cluster.nodes.get_mut("n2").unwrap().public = vec![public];
+        let [peer, own] = ["n1", "n2"]
+            .map(|name| encryption::plan(&worker.cluster, name, &[], &Known::default(), &Host::default()).unwrap());
+        assert!(peer.config.peers[0].endpoints.contains(&(public, mesh::PORT).into()));
+        let is_listed = peer.config.exceptions.iter().any(|exception| exception.address == public);
+        assert_eq!(
+            [peer.rules.hosts.contains(&public), !is_listed, own.rules.translated == [public]],
+            [is_tunneled; 3]
+        );
+        assert!(!own.rules.hosts.contains(&public));
+    }
+}
+
+#[test]
 fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
     let (_, plan, _) = planned(Phase::Enforced, &[MIXED[0], MIXED[1], MIXED[1]]);
     assert_eq!((plan.rules.hosts.len(), plan.problems.len()), (1, 1));

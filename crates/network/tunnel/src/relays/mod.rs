@@ -133,6 +133,13 @@ impl Relays {
         guessed.chain(self.connections.values().filter_map(|one| one.reflected))
     }
 
+    /// The tunnel's port at each address where this node reaches the member of this name. A master and the worker on its
+    /// host have the same name.
+    pub(crate) fn endpoints_of(&self, name: &str) -> impl Iterator<Item = SocketAddr> {
+        let connections = self.connections.values().filter(move |connection| connection.name == name);
+        connections.map(|connection| SocketAddr::new(connection.address.ip(), mesh::PORT))
+    }
+
     pub(crate) fn name(&self, id: RelayId) -> Option<String> {
         self.connections.get(&id).map(|connection| connection.name.clone())
     }
