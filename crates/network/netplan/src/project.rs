@@ -10,6 +10,7 @@ use objects::views::{
 use objects::{Record, Value, ValueExt, network};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::str::FromStr;
 
@@ -19,6 +20,8 @@ pub const GATEWAY_ANNOTATION: &str = "balsa.dev/gateway";
 pub const INGRESS_GATEWAY: &str = "balsa.dev/ingress";
 /// On a Service: the namespaces for which the proxy may connect to it despite NetworkPolicies, or `*`.
 pub const PROXY_GUESTS_ANNOTATION: &str = "balsa.dev/allow-proxy-from";
+/// On a LoadBalancer Service: its message lists the nodes' addresses that serve it, but that its status does not publish.
+pub const UNLISTED_CONDITION: &str = "balsa.dev/AlsoServed";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a str>) -> Vec<T> {
@@ -64,9 +67,16 @@ pub fn service(object: &Value) -> model::Service {
     let balanced =
         Service::of(object).status().load_balancer().ingress().iter().filter(|entry| entry.ip_mode() != "Proxy");
     let is_pooled = !service::pool_addresses(object).is_empty();
+    let mut load_balancer_ips = parsed(balanced.map(|entry| entry.ip()));
+    if spec.type_() == ServiceType::LoadBalancer
+        && ["", service::LOAD_BALANCER_CLASS].contains(&spec.load_balancer_class())
+    {
+        let unlisted = Service::of(object).status().conditions().find(UNLISTED_CONDITION).message();
+        load_balancer_ips.extend(parsed::<IpAddr>(unlisted.split(' ')));
+    }
     let external = External {
         external_ips: parsed(spec.external_ips()),
-        load_balancer_ips: parsed(balanced.map(|entry| entry.ip())),
+        load_balancer_ips,
         announcer: is_pooled.then(|| object.annotation(service::ANNOUNCED_BY).unwrap_or("").into()),
         source_ranges: parsed(
             spec.load_balancer_source_ranges()

@@ -1,53 +1,67 @@
 //! What the load balancer and ingress controllers share: the nodes that accept outside traffic.
 
+use super::published::{self, Location, Published};
 use edge_config::ports::open_on;
-use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
+use objects::kinds::node::{CAPABILITY_NETWORK, has_capability};
 use objects::kinds::service::LOAD_BALANCER_CLASS;
 use objects::kinds::{ingress_class, node};
 use objects::views::{Service, ServiceType};
 use objects::{Record, Timestamp, Value, registry};
 use state::{Event, View};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The ports of the ingress proxy.
 pub(crate) const INGRESS_PORTS: [i64; 2] = [80, 443];
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The addresses of a node, if it can accept outside traffic.
-fn entry_addresses(record: &Record) -> Option<Vec<IpAddr>> {
-    let object = record.value();
-    let is_usable = condition(&object, "Ready") == "True"
-        && has_capability(&object, CAPABILITY_NETWORK)
+/// A node that accepts outside traffic.
+pub(super) struct EntryNode<'a> {
+    pub(super) name: &'a str,
+    pub(super) location: Arc<Location>,
+}
+
+/// Where a node is, if it can accept outside traffic.
+fn entry_location(record: &Record) -> Option<Arc<Location>> {
+    let summary = node::Summary::of(record);
+    let is_usable = summary.ready == "True"
+        && summary.has_capability(CAPABILITY_NETWORK)
         && !record.header.labels.contains_key(EXCLUDED);
-    is_usable.then(|| node::internal_addresses(&object))
+    is_usable.then(|| record.derived(|| Location::of(&record.value())))
 }
 
 /// The Ready nodes that run the network daemon, by name.
-pub(crate) fn entry_nodes(view: &View) -> Vec<(&str, Vec<IpAddr>)> {
+pub(super) fn entry_nodes(view: &View) -> Vec<EntryNode<'_>> {
     view.list(registry::NODE, "", None)
-        .filter_map(|node| Some((node.key.name.as_str(), entry_addresses(node)?)))
+        .filter_map(|node| Some(EntryNode { name: node.key.name.as_str(), location: entry_location(node)? }))
         .collect()
 }
 
-/// The addresses of the entry nodes whose proxy has a capability and has opened one of the ports. An address in
-/// `published` stays, so that a restart of its worker does not withdraw it.
-pub(crate) fn proxy_addresses(view: &View, capability: &str, ports: &[u16], published: &[&str]) -> Vec<IpAddr> {
+/// The entry nodes whose proxy has a capability and has opened one of the ports. A node with an address in `published`
+/// stays, so that a restart of its worker does not withdraw it.
+pub(super) fn proxy_nodes<'a>(
+    view: &'a View,
+    capability: &str,
+    ports: &[u16],
+    published: &[&str],
+) -> Vec<EntryNode<'a>> {
     let mut found = Vec::new();
     for record in view.list(registry::NODE, "", None) {
-        let Some(addresses) = entry_addresses(record) else { continue };
+        let Some(location) = entry_location(record) else { continue };
         let node = record.value();
         let is_open =
             open_on(&node).is_none_or(|open| ports.is_empty() || ports.iter().any(|port| open.contains(port)));
-        let is_published = addresses.iter().any(|address| published.contains(&address.to_string().as_str()));
-        if has_capability(&node, capability) && (is_open || is_published) {
-            found.extend(addresses);
+        if has_capability(&node, capability) && (is_open || published.iter().any(|text| location.has(text))) {
+            found.push(EntryNode { name: record.key.name.as_str(), location });
         }
     }
     found
 }
 
-/// Whether an event about a node changes `proxy_addresses`.
+pub(super) fn addresses_of(nodes: &[EntryNode]) -> Published {
+    published::choose(nodes.iter().map(|node| &*node.location))
+}
+
+/// Whether an event about a node changes `proxy_nodes`.
 pub(crate) fn changes_proxy(event: &Event) -> bool {
     let proxy = |record: &Record| {
         let node = record.value();
@@ -56,13 +70,9 @@ pub(crate) fn changes_proxy(event: &Event) -> bool {
     changes_entry(event) || event.old.as_deref().map(proxy) != event.new.as_deref().map(proxy)
 }
 
-/// Whether an event about a node changes `entry_nodes`, or where the node is.
+/// Whether an event about a node changes `entry_nodes`.
 pub(crate) fn changes_entry(event: &Event) -> bool {
-    let entry = |record: &Record| {
-        let node = netplan::registration::node(&record.value());
-        Some((entry_addresses(record)?, node.is_behind_nat(), node.links))
-    };
-    event.old.as_deref().and_then(entry) != event.new.as_deref().and_then(entry)
+    event.old.as_deref().and_then(entry_location) != event.new.as_deref().and_then(entry_location)
 }
 
 pub(crate) fn is_load_balancer(record: &Record) -> bool {

@@ -55,7 +55,8 @@ fn shared_addresses(
     let capability = if is_newer { CAPABILITY_ROUTES } else { CAPABILITY_NETWORK };
     let ports = Vec::from_iter(served.listeners.iter().chain(&served.newer_listeners).map(|listener| listener.port));
     let published = Vec::from_iter(object.status().addresses().iter().map(|address| address.value()));
-    let mut addresses = exposure::proxy_addresses(view, capability, &ports, &published);
+    let nodes = exposure::proxy_nodes(view, capability, &ports, &published);
+    let mut addresses = Vec::from_iter(exposure::addresses_of(&nodes).listed.iter().filter_map(|address| address.ip));
     if addresses.is_empty() {
         let why = "no Ready worker runs the proxy; it needs root, the containerd runtime and free ports";
         return Err(("AddressNotAssigned", why.into()));

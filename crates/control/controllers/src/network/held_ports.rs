@@ -117,16 +117,17 @@ pub(super) fn decide(record: &Record, service: Service, view: &View) -> Decision
     Decision { held, conflict }
 }
 
-pub(super) fn record(service: &mut Value, held: &Ports, now: Timestamp) {
-    if held.is_empty() {
-        return remove_condition(service, CONDITION);
+/// Keeps a list in the message of a condition, given as its type and reason. An empty list has no condition.
+pub(super) fn set_list(service: &mut Value, (ty, reason): (&str, &str), list: &str, now: Timestamp) {
+    if list.is_empty() {
+        return remove_condition(service, ty);
     }
-    let message = Vec::from_iter(held.iter().map(String::as_str)).join(" ");
-    if Service::of(service).status().conditions().find(CONDITION).message() != message {
-        let condition = json!({
-            "type": CONDITION, "status": "True", "reason": "NoAddressPool", "message": message,
-            "lastTransitionTime": now.rfc3339(),
-        });
+    if Service::of(service).status().conditions().find(ty).message() != list {
+        let condition = json!({"type": ty, "status": "True", "reason": reason, "message": list, "lastTransitionTime": now.rfc3339()});
         api::set_condition(service, condition);
     }
+}
+
+pub(super) fn record(service: &mut Value, held: &Ports, now: Timestamp) {
+    set_list(service, (CONDITION, "NoAddressPool"), &Vec::from_iter(held.iter().map(String::as_str)).join(" "), now);
 }

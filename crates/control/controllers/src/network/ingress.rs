@@ -2,6 +2,7 @@
 //! what keeps an Ingress from working.
 
 use crate::network::exposure::{self, INGRESS_PORTS};
+use crate::network::published::Address;
 use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
 use edge_config::options::Options;
@@ -46,13 +47,13 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     // An older worker does not serve a route whose restrictions it cannot apply.
     let is_restricted = edge_config::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
     let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
-    let published =
-        Vec::from_iter(views::Ingress::of(&object).status().load_balancer().ingress().iter().map(|entry| entry.ip()));
-    let mut addresses = super::ingress_address::assigned(view);
+    let stored = views::Ingress::of(&object).status().load_balancer().ingress();
+    let published = Vec::from_iter(stored.iter().flat_map(|entry| [entry.ip(), entry.hostname()]));
+    let mut addresses = Vec::from_iter(super::ingress_address::assigned(view).into_iter().map(Address::of));
     if addresses.is_empty() {
-        addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
+        addresses = exposure::addresses_of(&exposure::proxy_nodes(view, needed, &[80, 443], &published)).listed;
     }
-    let entries: Vec<Value> = addresses.into_iter().map(|ip| json!({"ip": ip})).collect();
+    let entries: Vec<Value> = addresses.iter().map(Address::entry).collect();
     let mut warnings = Vec::new();
     if ingress_class::is_served(&object, view) {
         warnings = problems(views::Ingress::of(&object), view);

@@ -1,9 +1,12 @@
 //! Load balancer controller: gives each LoadBalancer Service an address from the pool and a node that announces it.
 //! Without a pool, a Service gets the addresses of the nodes.
 
-use crate::network::{exposure, held_ports};
+use crate::network::exposure::{self, EntryNode};
+use crate::network::held_ports::{self, set_list};
+use crate::network::published::{Address, Published};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
+use netplan::project::UNLISTED_CONDITION;
 use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
@@ -66,19 +69,24 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, views::Service::of(&old), view));
         let addresses = match pool.is_empty() {
             true => node_addresses(record, views::Service::of(&old), &nodes, view, &mut held),
-            false => from_pool(views::Service::of(&old), &pool, view),
+            false => from_pool(views::Service::of(&old), &pool, view).map(|taken| Published {
+                listed: taken.into_iter().map(Address::of).collect(),
+                ..Published::default()
+            }),
         };
-        let addresses = addresses.unwrap_or_else(|why| {
+        let Published { listed: addresses, unlisted } = addresses.unwrap_or_else(|why| {
             plan.tell(record, COMPONENT, objects::Event::warning("SyncLoadBalancerFailed", &why), context);
-            Vec::new()
+            Published::default()
         });
-        let entries: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+        let entries: Vec<Value> = addresses.iter().map(status_entry).collect();
         views::Service::edit(&mut service).status().load_balancer().set(if entries.is_empty() {
             json!({})
         } else {
             json!({"ingress": entries})
         });
         held_ports::record(&mut service, &held, context.now);
+        let unlisted = Vec::from_iter(unlisted.iter().map(ToString::to_string)).join(" ");
+        set_list(&mut service, (UNLISTED_CONDITION, "PrivateAddresses"), &unlisted, context.now);
         if pool.is_empty() || addresses.is_empty() {
             service::remove_pool_condition(&mut service);
         } else {
@@ -89,19 +97,25 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan
 }
 
-type Nodes<'a> = [(&'a str, Vec<IpAddr>)];
+fn status_entry(address: &Address) -> Value {
+    let mut entry = address.entry();
+    if address.ip.is_some() {
+        entry["ipMode"] = "VIP".into();
+    }
+    entry
+}
 
 /// The nodes that may receive the Service's traffic.
-fn candidates<'a>(key: &Key, service: views::Service, view: &'a View) -> Vec<(&'a str, Vec<IpAddr>)> {
+fn candidates<'a>(key: &Key, service: views::Service, view: &'a View) -> Vec<EntryNode<'a>> {
     let mut nodes = exposure::entry_nodes(view);
     if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_some() {
         let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_ROUTES);
-        nodes.retain(|(name, _)| view.get(&Key::new(registry::NODE, "", name)).is_some_and(|node| has_proxy(node)));
+        nodes.retain(|entry| view.get(&Key::new(registry::NODE, "", entry.name)).is_some_and(|node| has_proxy(node)));
         if service.annotation(netplan::project::GATEWAY_ANNOTATION) == Some(netplan::project::INGRESS_GATEWAY) {
             // Another program can have the ports of a node. The current node stays during a restart of its worker.
-            let open = exposure::proxy_addresses(view, node::CAPABILITY_ROUTES, &[80, 443], &[]);
-            let current = service.annotation(ANNOUNCED_BY);
-            nodes.retain(|(name, addresses)| current == Some(name) || addresses.iter().any(|one| open.contains(one)));
+            let open = exposure::proxy_nodes(view, node::CAPABILITY_ROUTES, &[80, 443], &[]);
+            let kept = BTreeSet::from_iter(open.iter().map(|node| node.name).chain(service.annotation(ANNOUNCED_BY)));
+            nodes.retain(|node| kept.contains(node.name));
         }
     } else if service.spec().external_traffic_policy() == TrafficPolicy::Local {
         let slices: Vec<Value> = view.slices_of(&key.namespace, &key.name).map(|slice| slice.value()).collect();
@@ -110,14 +124,14 @@ fn candidates<'a>(key: &Key, service: views::Service, view: &'a View) -> Vec<(&'
             endpoints.filter(|one| is_usable(&one.tree())).map(|one| one.node_name()).collect()
         };
         let mut usable = nodes_with(|one| Endpoint::of(one).conditions().ready() != Some(false));
-        if !nodes.iter().any(|(node, _)| usable.contains(node)) {
+        if !nodes.iter().any(|node| usable.contains(node.name)) {
             // Workers send connections to terminating pods that still serve, so the address must stay reachable.
             usable = nodes_with(|one| {
                 Endpoint::of(one).conditions().serving() == Some(true)
                     && Endpoint::of(one).conditions().terminating() == Some(true)
             });
         }
-        nodes.retain(|(node, _)| usable.contains(node));
+        nodes.retain(|node| usable.contains(node.name));
     }
     nodes
 }
@@ -174,10 +188,10 @@ fn from_pool(service: views::Service, pool: &[AddressRange], view: &View) -> Res
 fn node_addresses(
     record: &Record,
     service: views::Service,
-    nodes: &Nodes,
+    nodes: &[EntryNode],
     view: &View,
     held: &mut held_ports::Ports,
-) -> Result<Vec<IpAddr>, String> {
+) -> Result<Published, String> {
     let remedy = "use another port, or set loadBalancerPool in the ConfigMap kube-system/balsa-network";
     if !service.spec().load_balancer_ip().is_empty() {
         return Err("spec.loadBalancerIP needs loadBalancerPool in the ConfigMap kube-system/balsa-network".into());
@@ -188,25 +202,33 @@ fn node_addresses(
         return Err(format!("{conflict}; {remedy}"));
     }
     let families = Vec::from_iter(service.spec().ip_families());
-    let addresses = nodes.iter().flat_map(|(_, addresses)| addresses).copied();
-    Ok(addresses.filter(|address| families.contains(&network::family(*address))).collect())
+    let is_served = |address: &IpAddr| families.contains(&network::family(*address));
+    let mut published = exposure::addresses_of(nodes);
+    published.listed.retain(|address| address.ip.as_ref().is_none_or(is_served));
+    published.unlisted.retain(is_served);
+    Ok(published)
 }
 
 /// The nodes that are on the networks of the most of `addresses`. If none is, a router must lead the addresses to the nodes.
 /// Another site can use the same private network, so nodes behind NAT come last.
-fn nearest<'a>(addresses: &[IpAddr], nodes: &Nodes<'a>, view: &View) -> Vec<&'a str> {
-    let rank = |name: &str| {
-        let record = view.get(&Key::new(registry::NODE, "", name))?;
-        let node = record.derived(|| netplan::registration::node(&record.value()));
-        let is_on_link = |address: &&IpAddr| node.links.iter().any(|link| link.contains(*address));
-        Some((addresses.iter().filter(is_on_link).count(), !node.is_behind_nat()))
+fn nearest<'a>(addresses: &[IpAddr], nodes: &[EntryNode<'a>]) -> Vec<&'a str> {
+    let rank = |EntryNode { location, .. }: &EntryNode| {
+        let is_on_link = |address: &&IpAddr| location.links.iter().any(|link| link.contains(*address));
+        (addresses.iter().filter(is_on_link).count(), !location.is_behind_nat)
     };
-    let best = nodes.iter().map(|(name, _)| rank(name)).max();
-    nodes.iter().map(|(name, _)| *name).filter(|name| Some(rank(name)) == best).collect()
+    let best = nodes.iter().map(rank).max();
+    nodes.iter().filter(|node| Some(rank(node)) == best).map(|node| node.name).collect()
 }
 
 /// Keeps the announcing node while it is a candidate, because a move breaks open connections.
-fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, context: &Context, plan: &mut Plan) {
+fn announce(
+    record: &Record,
+    old: &Value,
+    service: &mut Value,
+    nodes: &[EntryNode],
+    context: &Context,
+    plan: &mut Plan,
+) {
     if service::pool_addresses(old).is_empty() {
         let condition = json!({
             "type": POOL_CONDITION, "status": "True", "reason": "Allocated",
@@ -214,7 +236,7 @@ fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, co
         });
         api::set_condition(service, condition);
     }
-    let nearest = nearest(&service::pool_addresses(service), nodes, context.view);
+    let nearest = nearest(&service::pool_addresses(service), nodes);
     let names = || nearest.iter().copied();
     let current = names().find(|name| Some(*name) == old.annotation(ANNOUNCED_BY));
     // Rendezvous hashing spreads the Services over the nodes.

@@ -11,6 +11,7 @@ pub(crate) mod hosts;
 pub(crate) mod ingress;
 pub(crate) mod ingress_address;
 pub(crate) mod load_balancer;
+mod published;
 pub(crate) mod service_cidrs;
 pub(crate) mod slices;
 pub(crate) mod system_services;

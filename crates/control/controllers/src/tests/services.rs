@@ -345,3 +345,26 @@ fn a_pool_address_is_announced_by_a_node_on_its_network() {
         assert_eq!(announcer.as_deref(), Some(nodes[on_network].name.as_str()));
     }
 }
+
+#[test]
+fn a_public_address_is_published_and_the_private_one_still_serves() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let (node, service) =
+        (cluster.entry_node(1), cluster.service("a", json!({"type": "LoadBalancer", "ports": [{"port": 81}]})));
+    let spec = json!({"defaultBackend": {"service": {"name": "a", "port": {"number": 81}}}});
+    cluster.create(registry::INGRESS, json!({"metadata": {"name": "a", "namespace": "default"}, "spec": spec}));
+    let addresses = [("InternalIP", "10.0.0.1"), ("ExternalIP", "203.0.113.1"), ("ExternalDNS", "shop.example")];
+    for (n_addresses, published, served) in
+        [(3, "203.0.113.1", "[203.0.113.1, 10.0.0.1]"), (1, "10.0.0.1", "[10.0.0.1]")]
+    {
+        let listed = addresses[..n_addresses].iter().map(|(ty, address)| json!({"type": ty, "address": address}));
+        cluster.change(&node, |node| node.set("status.addresses", Value::from_iter(listed.clone())));
+        for key in [&service, &Key::new(registry::INGRESS, "default", "a")] {
+            assert_eq!(cluster.balanced_at(key), [published]);
+            let object = cluster.get(key).unwrap();
+            assert_eq!(object["status"]["loadBalancer"]["ingress"][0]["hostname"] == "shop.example", n_addresses == 3);
+        }
+        let external = netplan::project::service(&cluster.get(&service).unwrap()).external.unwrap();
+        assert_eq!(format!("{:?}", external.load_balancer_ips), served);
+    }
+}
