@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs};
 
 /// The starts of the names of bridges for local containers and virtual machines, which other hosts do not reach.
 const LOCAL_BRIDGES: [&str; 9] = ["balsa", "br-", "cni", "docker", "incusbr", "lxcbr", "lxdbr", "podman", "virbr"];
@@ -38,6 +38,19 @@ pub(crate) fn link_of(interfaces: &[Interface], address: IpAddr) -> Option<&Inte
     let is_host =
         |net: &IpNet| net.contains(&address) && ![net.addr(), net.network(), net.broadcast()].contains(&address);
     interfaces.iter().find(|one| is_host(&one.address))
+}
+
+/// A member listens on its address. A name that cannot be resolved yet is accepted.
+pub(crate) fn check_own(address: &str) -> Result<()> {
+    let found =
+        Vec::from_iter((address, 0).to_socket_addrs().into_iter().flatten().map(|found| found.ip().to_string()));
+    if !found.is_empty() && found.iter().all(|ip| member::fitness::lacks_address(ip)) {
+        bail!(
+            "--address: this host does not have the address {address}. If NAT or a port forward leads from there to this \
+             host, pass --public-address {address} instead"
+        );
+    }
+    Ok(())
 }
 
 /// Routes to pods would hide a host whose address is in the pod network.
@@ -81,6 +94,8 @@ mod tests {
         let links = [Interface { name: "eth".into(), address: "10.0.0.1/24".parse().unwrap(), is_running: true }];
         let is_vip = |text: &str| link_of(&links, text.parse().unwrap()).is_some();
         assert_eq!(["10.0.0.9", "10.0.0.1", "10.0.0.0", "10.0.0.255"].map(is_vip), [true, false, false, false]);
+        assert!(check_own("127.0.0.1").is_ok());
+        assert!(check_own("198.51.100.77").unwrap_err().to_string().contains("--public-address 198.51.100.77"));
         assert!(check_pod_network("10.224.0.0/11", "10.0.0.1").is_ok());
         assert!(check_pod_network("fd00::/48,10.0.0.0/16", "10.0.0.1").is_err());
     }

@@ -4,9 +4,9 @@ use crate::{CONFIG_DIR, Config, host};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::progress::Progress;
-use member::config::{Join, bare_address, check_name, host_of, host_port};
+use member::config::{Join, MasterConfig, PUBLIC_CONTEXT, PublicAddress, bare_address, check_name, host_of, host_port};
 use member::encryption::Stored;
-use member::files::DataDir;
+use member::files::{Bootstrap, DataDir};
 use member::startup::Site;
 use pki::token::Token;
 use serde_json::{Value, json};
@@ -22,9 +22,13 @@ pub struct HostArgs {
     /// Name of this member. Default: the host name.
     #[arg(long)]
     name: Option<String>,
-    /// Address at which other hosts reach this one. Default: detected.
+    /// Address of this host's interface at which other hosts reach it. Default: detected.
     #[arg(long)]
     address: Option<String>,
+    /// IP address or name that leads to this host through NAT or a port forward, as on a rented server. For a master, it can
+    /// have the forwarded port of the API.
+    #[arg(long, value_name = "ADDRESS")]
+    public_address: Option<PublicAddress>,
     /// Data directory. Default: /var/lib/balsa for a master, /var/lib/balsa-worker for a worker.
     #[arg(long)]
     data_dir: Option<PathBuf>,
@@ -49,6 +53,7 @@ impl HostArgs {
             PathBuf::from(name)
         };
         HostArgs {
+            public_address: self.public_address.clone().map(|public| PublicAddress { port: None, ..public }),
             data_dir: self.data_dir.as_ref().map(own),
             key_file: self.key_file.as_ref().map(own),
             ..self.clone()
@@ -123,8 +128,17 @@ impl Draft {
         check_name(&name).context("specify a name with --name")?;
         let key_file =
             args.key_file.clone().unwrap_or_else(|| directory.join(format!("{}-encryption.key", role.name())));
-        let fields =
+        let mut fields =
             json!({"name": name, "dataDir": data_dir, "encryption": {"keyFile": std::path::absolute(key_file)?}});
+        if let Some(address) = &args.address {
+            host::check_own(&bare_address("--address", address)?)?;
+        }
+        if let Some(public) = &args.public_address {
+            if role == Role::Worker && public.port.is_some() {
+                bail!("--public-address: a worker's public address has no port; specify {}", public.host);
+            }
+            fields["publicAddress"] = public.to_string().into();
+        }
         Ok(Draft { role, path, fields })
     }
 
@@ -174,6 +188,9 @@ impl Draft {
         let text = |field: &Value| field.as_str().unwrap_or_default().to_string();
         println!("  name           {}", text(&self.fields["name"]));
         println!("  address        {}", text(&self.fields["address"]));
+        if let Some(public) = self.fields["publicAddress"].as_str() {
+            println!("  public address {public}");
+        }
         println!("  configuration  {path}");
         println!("  data           {}", text(&self.fields["dataDir"]));
         println!(
@@ -212,11 +229,11 @@ pub fn init(args: &InitArgs) -> Result<()> {
         draft.write(|config| {
             let Config::Master(config) = config else { bail!("the configuration is not a master's") };
             host::check_pod_network(&config.pod_network, &config.address)?;
-            Ok((member::join::create_cluster(config)?, config.server(), config.data_dir.join("admin.kubeconfig")))
+            Ok((member::join::create_cluster(config)?, config.clone()))
         })
     };
     let mut worker = args.host.worker.then(|| Draft::new(Role::Worker, &args.host.of_worker())).transpose()?;
-    let (bootstrap, server, kubeconfig) = match &mut worker {
+    let (bootstrap, config) = match &mut worker {
         None => create()?,
         Some(worker) => {
             let own = host_port(draft.fields["address"].as_str().unwrap_or_default(), API_PORT);
@@ -230,11 +247,34 @@ pub fn init(args: &InitArgs) -> Result<()> {
     };
     println!("Created a new cluster.");
     print_starts(&draft, worker.as_ref());
-    println!("\nUse the cluster:\n  export KUBECONFIG={}", kubeconfig.display());
-    let (master, flag) = if args.host.worker { ("host with both roles", " --worker") } else { ("master", "") };
-    println!("\nOn each additional {master}:\n  balsa join {server}{flag} --token {}", bootstrap.master_token);
-    println!("\nThen, on each worker:\n  balsa join {server} --token {}", bootstrap.worker_token);
+    print!("{}", next_steps(&config, &bootstrap, args.host.worker));
     Ok(())
+}
+
+/// Masters join at the private address, because they must reach each other there anyway.
+fn next_steps(config: &MasterConfig, tokens: &Bootstrap, has_worker: bool) -> String {
+    let (server, public) = (config.server(), config.public_server());
+    let mut text =
+        format!("\nUse the cluster:\n  export KUBECONFIG={}\n", config.data_dir.join("admin.kubeconfig").display());
+    if let Some(public) = &public {
+        text += &format!("  In a copy at another site, select {public}: kubectl config use-context {PUBLIC_CONTEXT}\n");
+    }
+    let (master, mut flags) =
+        if has_worker { ("host with both roles", " --worker".to_string()) } else { ("master", String::new()) };
+    // Whichever master has the virtual IP needs the public address in its certificate.
+    if let (Some(_), Some(shared)) = (&config.vip, &config.public_address) {
+        flags += &format!(" --public-address {shared}");
+    }
+    text += &format!("\nOn each additional {master}:\n  balsa join {server}{flags} --token {}\n", tokens.master_token);
+    if public.is_some() && config.vip.is_none() {
+        text += "  Add --public-address with that host's own, or with that of a load balancer for all masters.\n";
+    }
+    let join = |address: &str| format!("  balsa join {address} --token {}\n", tokens.worker_token);
+    text += &format!("\nThen, on each worker:\n{}", join(public.as_ref().unwrap_or(&server)));
+    if public.is_some() {
+        text += &format!("\nOr, on a worker in this host's network:\n{}", join(&server));
+    }
+    text
 }
 
 fn print_starts(first: &Draft, worker: Option<&Draft>) {
@@ -323,7 +363,8 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
     let cluster = cli_support::multi_thread("join", 1)?.block_on(asked).with_context(|| {
         format!(
             "cannot join through {server} (nothing was changed); check the token, that a master is running there, and \
-             that its firewall accepts this host"
+             that its firewall accepts this host. If that address is not the master's own, set it as `publicAddress` in \
+             the master's configuration, and restart the master"
         )
     })?;
     drop(progress);
@@ -358,8 +399,11 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
                 draft.fields["name"]
             );
         }
-        for address in [server, cluster.vip] {
-            masters.extend((!address.is_empty() && !masters.contains(&address)).then_some(address));
+        // The worker asks for its certificate in this order, and may reach none of the masters' own addresses.
+        masters.retain(|known| *known != server);
+        masters.insert(0, server);
+        if !cluster.vip.is_empty() && !masters.contains(&cluster.vip) {
+            masters.push(cluster.vip);
         }
         (draft.fields["masters"], draft.fields["token"]) = (masters.into(), via.token.into());
     }
@@ -391,6 +435,7 @@ mod tests {
         let host = HostArgs {
             name,
             address,
+            public_address: "shop.example:16443".parse().ok(),
             data_dir: Some(path("data/")),
             config_dir: Some(path("etc")),
             key_file: None,
@@ -414,5 +459,13 @@ mod tests {
         assert!(worker.masters == ["127.0.0.1:6443"] && path("data/admin.kubeconfig").exists());
         let master = member::config::MasterConfig::load(&path("etc/master.yaml")).unwrap();
         assert_eq!(master.network_entries()["encryption"], "wireguard");
+
+        assert_eq!(worker.public_address.unwrap().to_string(), "shop.example");
+        let read = |name: &str| std::fs::read_to_string(path("data").join(name)).unwrap();
+        assert!(pki::alt_names_of(&read("master.crt")).unwrap().contains(&"shop.example".into()));
+        assert!(read("admin.kubeconfig").contains("https://shop.example:16443"));
+        let printed = next_steps(&master, &serde_json::from_str(&read(member::files::BOOTSTRAP)).unwrap(), true);
+        let servers = printed.lines().filter_map(|line| line.strip_prefix("  balsa join ")?.split(' ').next());
+        assert_eq!(Vec::from_iter(servers), ["127.0.0.1:6443", "shop.example:16443", "127.0.0.1:6443"]);
     }
 }
