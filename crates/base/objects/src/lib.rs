@@ -61,6 +61,7 @@ pub use settings::encryption;
 pub use settings::monitoring;
 pub use settings::network;
 pub use settings::scheduling;
+pub(crate) use settings::tunnel_port;
 pub use status::Status;
 pub use time::Timestamp;
 

@@ -2,6 +2,7 @@
 
 use crate::meaning::meaning;
 use crate::strategy::{Strategy, restore};
+use crate::tunnel_port;
 use crate::views::{Condition, ConditionStatus, Namespace, Pod};
 use crate::{Timestamp, Value, json};
 
@@ -20,7 +21,8 @@ pub const POD: Strategy = Strategy {
         }
     },
     prepare_update: prepare_pod_update,
-    admit: |pod, old, _, _| {
+    admit: |pod, old, objects, _| {
+        tunnel_port::check(crate::registry::POD, tunnel_port::in_pod, (pod, old), objects)?;
         if old.is_none() && !Pod::of(pod).spec().ephemeral_containers().is_empty() {
             let mut errors = crate::FieldErrors::default();
             errors.forbidden("spec.ephemeralContainers", "cannot be set on create; use `kubectl debug`");

@@ -3,7 +3,7 @@
 use crate::kinds::node::{CAPABILITY_DETACHED, Summary};
 use crate::strategy::Objects;
 use crate::views::ConfigMap;
-use crate::{FieldErrors, Value, ValueExt, json, network, registry};
+use crate::{FieldErrors, Value, ValueExt, json, network, registry, tunnel_port};
 use std::sync::Arc;
 
 pub const ENCRYPTION: &str = "encryption";
@@ -87,6 +87,11 @@ pub(super) fn validate_switch(data: &Value, objects: &dyn Objects, errors: &mut 
         errors.forbidden(
             path,
             &format!("these workers are too old to encrypt: {names}{more}; upgrade them, or delete their Nodes"),
+        );
+    } else if let Some(user) = tunnel_port::user(objects) {
+        errors.forbidden(
+            path,
+            &format!("{user} uses port {}, which the tunnel needs; change that port first", tunnel_port::PORT),
         );
     } else if objects.feature_level() < SINCE {
         errors.forbidden(

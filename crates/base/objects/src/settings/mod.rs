@@ -5,3 +5,4 @@ pub mod encryption;
 pub mod monitoring;
 pub mod network;
 pub mod scheduling;
+pub(crate) mod tunnel_port;

@@ -199,3 +199,29 @@ async fn a_new_node_is_not_ready_before_its_tunnel_but_a_restarted_one_is() {
         assert_eq!(status["conditions"][0]["status"], expected, "{mode} {name} {phase}");
     }
 }
+
+#[tokio::test]
+async fn no_pod_or_service_has_the_tunnels_port_while_encryption_is_on() {
+    let port = mesh::PORT;
+    let container = json!({"name": "c", "image": "i:1", "ports": [{"containerPort": 80, "hostPort": port}]});
+    for (kind, spec, field) in [
+        (registry::POD, json!({"containers": [container]}), "ports[0].hostPort"),
+        (
+            registry::SERVICE,
+            json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]}),
+            "ports[0].nodePort",
+        ),
+        (registry::SERVICE, json!({"type": "LoadBalancer", "ports": [{"port": port}]}), "ports[0].port"),
+    ] {
+        let object = json!({"metadata": {"namespace": "a", "name": "b"}, "spec": spec});
+        let (strategy, view) = (&registry::must(kind).strategy, Cluster::new("wireguard").await.front.store.view());
+        let admit = if kind == registry::POD { strategy.admit } else { strategy.allocate };
+        let error = admit(&mut object.clone(), None, &view, &mut stdx::Rng::new(1)).unwrap_err();
+        assert!(error.message.contains(field) && error.message.contains("encrypted network"), "{error}");
+
+        let (mut plain, mut errors) = (Cluster::new("off").await, FieldErrors::default());
+        plain.put(Key::new(kind, "a", "b"), object).await;
+        network::validate(&settings("wireguard"), &plain.front.store.view(), &mut errors);
+        assert!(errors.0[0].message.contains("a/b uses port 51871"), "{errors:?}");
+    }
+}

@@ -9,7 +9,7 @@ use crate::kinds::node::{external_addresses, internal_addresses};
 use crate::network::{self, AddressRange, Settings, offset_address};
 use crate::strategy::Objects;
 use crate::views::{Endpoints, Service, ServicePort, ServiceType};
-use crate::{FieldErrors, Key, Status, Value, ValueExt, json, registry};
+use crate::{FieldErrors, Key, Status, Value, ValueExt, json, registry, tunnel_port};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use stdx::Rng;
@@ -100,6 +100,7 @@ pub(super) fn allocate(
     objects: &dyn Objects,
     rng: &mut Rng,
 ) -> Result<(), Status> {
+    tunnel_port::check(registry::SERVICE, tunnel_port::in_service, (service, old), objects)?;
     let own = old.map(claims).unwrap_or_default().into_iter().collect();
     let mut allocator = Allocator { settings: Settings::of(objects), objects, own, rng };
     let is_unchanged = |field: &&str| old.is_some_and(|old| old.at(field) == service.at(field));
@@ -260,7 +261,11 @@ impl Allocator<'_> {
         let (first, last) = (i64::from(*self.settings.node_ports.start()), *self.settings.node_ports.end());
         let size = self.settings.node_ports.len() as u64;
         let port = |offset: u64| first + offset as i64;
-        let is_free = |offset| !used.contains(&port(offset)) && self.objects.get(&port_claim(port(offset))).is_none();
+        let is_free = |offset| {
+            port(offset) != tunnel_port::PORT
+                && !used.contains(&port(offset))
+                && self.objects.get(&port_claim(port(offset))).is_none()
+        };
         // Kubernetes' static band: a thirty-second of the range, from 16 to 128 ports.
         let number = draw(size, (size / 32).clamp(16, 128), self.rng, is_free).map(port).ok_or_else(|| {
             Status::internal(format!(
