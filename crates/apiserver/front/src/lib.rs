@@ -14,6 +14,7 @@ pub mod pod_connection;
 mod pool;
 pub mod protection;
 mod quotas;
+mod relays;
 mod revocable;
 pub mod turns;
 mod weighing;
@@ -84,6 +85,8 @@ pub struct Front {
 pub struct Services {
     pub authenticator: authn::Authenticator,
     pub limits: Limits,
+    /// Unset where there is no Raft membership.
+    pub masters: std::sync::OnceLock<relays::Masters>,
     audit: Option<audit::Log>,
     fairness: Fairness,
     ledger: accounting::Ledger,
@@ -112,6 +115,7 @@ impl Services {
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
             webhook_namespaces: Gates::new(WEBHOOK_NAMESPACE_CALLS_MAX),
             quotas: quotas::Quotas::new(),
+            masters: std::sync::OnceLock::new(),
             proxy_credential: Mutex::default(),
             connections: outbound::Pool::default(),
             limits,
@@ -389,6 +393,9 @@ impl Front {
             let step = match self.compute(weight, &request.identity, || self.step(&request, &view, drawn)).await? {
                 Step::Propose(txn, pending) if protection::may_grow(&request) => {
                     protection::check_size(&txn, &view, self.services.limits.state_bytes, protection::Writer::User)
+                        .and_then(|()| {
+                            self.services.masters.get().map_or(Ok(()), |masters| relays::check(&txn, &view, masters))
+                        })
                         .map_or_else(Step::Fail, |()| Step::Propose(txn, pending))
                 }
                 step => step,

@@ -371,6 +371,9 @@ impl Api {
         let store = node.store();
         let mut front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
         front.services = crate::services::services(config)?;
+        let membership = node.clone();
+        let names = move || Vec::from_iter(membership.status().members.into_iter().map(|one| one.member.name));
+        front.services.masters.get_or_init(|| Box::new(names));
         let credential_dir = dir.clone();
         let own_credential = dir.credential("master")?;
         let images = crate::images::open(config, dir, node, &front, &threads.transfers)?;
