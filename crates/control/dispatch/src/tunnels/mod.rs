@@ -10,7 +10,7 @@ use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
 use objects::encryption::{CAPABILITY, SINCE, Settings};
-use objects::kinds::node::{CAPABILITY_DETACHED, Summary, tunnel_addresses};
+use objects::kinds::node::{CAPABILITY_DETACHED, Summary, internal_addresses, tunnel_addresses};
 use objects::views::{Condition, Node, NodeAddress, NodeStatus, PodStatus};
 use objects::{Key, Record, Status, Value, json, registry};
 use protos::dispatch as pb;
@@ -115,14 +115,44 @@ pub(crate) async fn register(
     };
     // Most reports change nothing, and need no read from the leader.
     let (key, view) = (Key::new(registry::NODE, "", name), front.store.view());
-    if view.get(&key).is_some_and(|record| decide(&view, record).is_none()) {
-        return Ok(());
-    }
+    let is_unchanged = view.get(&key).is_some_and(|record| decide(&view, record).is_none());
     drop(view);
+    if is_unchanged {
+        return readdress_pods(front, name).await;
+    }
     if report.is_some_and(|report| report.phase == Phase::Off.name()) {
         unregister_absent(front).await?;
     }
-    intake::update(front, &key, |view, record| Ok(decide(view, record))).await
+    intake::update(front, &key, |view, record| Ok(decide(view, record))).await?;
+    readdress_pods(front, name).await
+}
+
+/// Gives the node's substitute addresses to the `hostNetwork` pods that reported their status before it had them.
+async fn readdress_pods(front: &Front, name: &str) -> Result<(), store::Error> {
+    let view = front.store.view();
+    let Some(node) = view.get(&Key::new(registry::NODE, "", name)).filter(|node| Registration::of(node).is_some())
+    else {
+        return Ok(());
+    };
+    let node = node.value();
+    if substitute_addresses(&node).is_empty() {
+        return Ok(());
+    }
+    let own = internal_addresses(&node);
+    let on_host = view.pods_of_node(name).filter(|pod| pod.header.pod_ips.first().is_some_and(|ip| own.contains(ip)));
+    let keys = Vec::from_iter(on_host.map(|pod| pod.key.clone()));
+    drop(view);
+    let readdress = |view: &View, record: &Record| {
+        let mut pod = record.value();
+        if let Some(status) = pod.get_mut("status") {
+            show_pod_addresses(view, name, status);
+        }
+        Ok(api::change(record, pod))
+    };
+    for key in keys {
+        intake::update(front, &key, readdress).await?;
+    }
+    Ok(())
 }
 
 /// Keeps a new node of an encrypted cluster from receiving pods before its tunnel has started. Its worker learns of the
