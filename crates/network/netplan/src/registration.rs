@@ -17,6 +17,16 @@ pub struct Registration {
     pub identity: TunnelIdentity,
     /// `None` for a new node that has not set up its network yet.
     pub phase: Option<Phase>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<PrivateAddress>,
+}
+
+/// A node's private IPv4 address.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrivateAddress {
+    pub address: IpAddr,
+    /// Another Node has listed it too, so that node cannot reach this one there.
+    pub is_shared: bool,
 }
 
 impl Registration {
@@ -56,5 +66,6 @@ pub fn substitute_addresses(object: &Value) -> Vec<IpAddr> {
     let node = node(object);
     // A host at home can reach the masters over IPv6, and have a private IPv4 address.
     let has_site = !mesh::is_private(own.identity.seen_at) && node.addresses.iter().copied().any(is_site_local);
-    if node.is_unconfirmed() || has_site { tunnel_addresses(object) } else { Vec::new() }
+    let is_shared = own.private.is_some_and(|private| private.is_shared);
+    if node.is_unconfirmed() || has_site || is_shared { tunnel_addresses(object) } else { Vec::new() }
 }

@@ -1,22 +1,26 @@
 //! Records each worker's key and phase on its Node, and derives the cluster's phase for the feed.
 
+mod substitutes;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use substitutes::{show_addresses, show_pod_addresses};
 
 use crate::intake;
 use front::Front;
 use mesh::config::Relaying;
 use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
-use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
+use netplan::registration::{self, ANNOTATION, Registration};
 use objects::encryption::{CAPABILITY, SINCE, Settings};
-use objects::kinds::node::{CAPABILITY_DETACHED, Summary, internal_addresses, tunnel_addresses};
-use objects::views::{Condition, Node, NodeAddress, NodeStatus, PodStatus};
+use objects::kinds::node::{CAPABILITY_DETACHED, Summary};
+use objects::views::{Condition, Node, NodeStatus};
 use objects::{Key, Record, Status, Value, json, registry};
 use protos::dispatch as pb;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use substitutes::{mark_sharers, private_address, readdress_pods};
 use trust::Trust;
 
 /// What a master knows about a session besides its messages.
@@ -66,7 +70,8 @@ fn registration(view: &View, node: &Record, origin: Origin, report: Option<&pb::
     let (seen_at, also_at) =
         sightings(&netplan::project::node(&node.value()), old.map(|old| old.identity), origin.address);
     let phase = phase.or_else(|| registration::progress(node).map(|progress| progress.phase));
-    Some(Registration { identity: TunnelIdentity { key, seen_at, also_at, generation: origin.generation }, phase })
+    let identity = TunnelIdentity { key, seen_at, also_at, generation: origin.generation };
+    Some(Registration { identity, phase, private: private_address(view, node) })
 }
 
 fn write(record: &Record, new: Option<Registration>) -> Option<state::Op> {
@@ -122,37 +127,11 @@ pub(crate) async fn register(
     }
     if report.is_some_and(|report| report.phase == Phase::Off.name()) {
         unregister_absent(front).await?;
+    } else {
+        mark_sharers(front, &key).await?;
     }
     intake::update(front, &key, |view, record| Ok(decide(view, record))).await?;
     readdress_pods(front, name).await
-}
-
-/// Gives the node's substitute addresses to the `hostNetwork` pods that reported their status before it had them.
-async fn readdress_pods(front: &Front, name: &str) -> Result<(), store::Error> {
-    let view = front.store.view();
-    let Some(node) = view.get(&Key::new(registry::NODE, "", name)).filter(|node| Registration::of(node).is_some())
-    else {
-        return Ok(());
-    };
-    let node = node.value();
-    if substitute_addresses(&node).is_empty() {
-        return Ok(());
-    }
-    let own = internal_addresses(&node);
-    let on_host = view.pods_of_node(name).filter(|pod| pod.header.pod_ips.first().is_some_and(|ip| own.contains(ip)));
-    let keys = Vec::from_iter(on_host.map(|pod| pod.key.clone()));
-    drop(view);
-    let readdress = |view: &View, record: &Record| {
-        let mut pod = record.value();
-        if let Some(status) = pod.get_mut("status") {
-            show_pod_addresses(view, name, status);
-        }
-        Ok(api::change(record, pod))
-    };
-    for key in keys {
-        intake::update(front, &key, readdress).await?;
-    }
-    Ok(())
 }
 
 /// Keeps a new node of an encrypted cluster from receiving pods before its tunnel has started. Its worker learns of the
@@ -173,33 +152,6 @@ pub(crate) fn await_tunnel(view: &View, name: &str, report: Option<&pb::Tunnel>,
         }
     }
     NodeStatus::edit(status).conditions().set(conditions);
-}
-
-/// Lists the tunnel addresses of a node behind NAT first, because clients such as Prometheus use the first `InternalIP`.
-pub(crate) fn show_addresses(node: &mut Value) {
-    let (inner, listed) = (tunnel_addresses(node), Node::of(node).status().addresses());
-    if listed.is_empty() {
-        return;
-    }
-    let is_outer = |entry: &NodeAddress| !entry.address().parse().is_ok_and(|address| inner.contains(&address));
-    let substitutes =
-        substitute_addresses(node).into_iter().map(|address| json!({"type": "InternalIP", "address": address}));
-    let addresses = Vec::from_iter(substitutes.chain(listed.iter().filter(is_outer).map(|entry| entry.to_value())));
-    Node::edit(node).status().addresses().set(addresses);
-}
-
-/// Gives a pod in the network of such a node those addresses too, so that its Services reach it.
-pub(crate) fn show_pod_addresses(view: &View, node: &str, status: &mut Value) {
-    let reported = PodStatus::of(status);
-    if reported.pod_ip().is_empty() || reported.pod_ip() != reported.host_ip() {
-        return;
-    }
-    let node = view.get(&Key::new(registry::NODE, "", node)).filter(|node| Registration::of(node).is_some());
-    let addresses = node.map(|node| substitute_addresses(&node.value())).unwrap_or_default();
-    if let Some(first) = addresses.first() {
-        PodStatus::edit(status).pod_ip().set(first.to_string());
-        PodStatus::edit(status).pod_ips().set(Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip}))));
-    }
 }
 
 /// A node's entry in the feed. In an encrypted cluster, a new node appears once, with its key and its subnet.

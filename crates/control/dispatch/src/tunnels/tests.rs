@@ -237,3 +237,22 @@ async fn a_pod_on_a_host_behind_nat_gets_its_tunnel_address_at_the_switch() {
         assert_eq!(cluster.front.store.view().get(&key).unwrap().value()["status"]["podIP"], expected);
     }
 }
+
+#[tokio::test]
+async fn a_node_at_the_masters_site_gets_its_tunnel_address_once_a_remote_one_has_its_private_address() {
+    let mut cluster = Cluster::of_two("wireguard").await;
+    let (near, address) = (Key::new(registry::NODE, "", "n1"), IpAddr::from([192, 168, 1, 2]));
+    for (n, source, expected) in [(1, address, "192.168.1.2"), (2, [192, 0, 2, 2].into(), "10.0.0.0")] {
+        let key = Key::new(registry::NODE, "", &format!("n{n}"));
+        let mut node = cluster.front.store.view().get(&key).unwrap().value();
+        node["status"]["addresses"] = json!([{"type": "InternalIP", "address": address}]);
+        cluster.put(key.clone(), node).await;
+        let report = pb::Tunnel { public_key: vec![n; 32].into(), phase: "Enforced".into() };
+        let origin = Origin { address: source, generation: 0 };
+        register(&cluster.front, (&key.name, &hello(n, "")), Some(origin), Some(&report)).await.unwrap();
+        assert_eq!(
+            cluster.front.store.view().get(&near).unwrap().value()["status"]["addresses"][0]["address"],
+            expected
+        );
+    }
+}
