@@ -189,8 +189,9 @@ impl Shared {
             Ok(mut list) => {
                 *asked = Some(now);
                 // The runtime gives a pod in the host's network the configured address.
-                let ips = list.iter_mut().flat_map(|sandbox| &mut sandbox.ips);
-                ips.filter(|ip| **ip == self.options.node.address).for_each(|ip| *ip = self.node.address());
+                for sandbox in list.iter_mut().filter(|sandbox| sandbox.ips.contains(&self.options.node.address)) {
+                    sandbox.ips = self.node.addresses();
+                }
                 list.sort_by(|a, b| a.uid.cmp(&b.uid));
                 self.worlds.send_if_modified(|worlds| {
                     let changed = **worlds != list;
