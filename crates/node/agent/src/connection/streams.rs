@@ -1,7 +1,8 @@
 //! Log and exec streams that a master asked for.
 
+use crate::connection::candidates::learned;
 use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
-use crate::connection::masters::Incoming;
+use crate::connection::masters::{Incoming, Masters};
 use crate::volumes::transfers;
 use crate::{Shared, logs};
 use futures::StreamExt;
@@ -15,6 +16,8 @@ use turns::Slots;
 
 const ERROR: u32 = 3;
 const RESIZE: u32 = 4;
+/// A load balancer that chooses at random then misses the right master once in 3,000 times, or less.
+const ATTEMPTS_PER_MASTER: usize = 8;
 /// A terminal's size is waited for this long, past this many frames of input.
 const FIRST_SIZE_MAX: std::time::Duration = std::time::Duration::from_millis(200);
 const EARLY_MAX: usize = 8;
@@ -23,11 +26,28 @@ const SEARCHES_MAX: usize = 64;
 /// A reader that does not take the rest by then is cut off.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
+/// Opens a stream at the master that has asked for it. A load balancer can lead each connection to another one.
+async fn open_at(
+    masters: &dyn Masters,
+    (address, id): (&str, &str),
+    n_attempts: usize,
+) -> Result<(mpsc::Sender<pb::Frame>, Incoming<pb::Frame>), tonic::Status> {
+    let mut n_left = n_attempts;
+    loop {
+        let (sender, receiver) = mpsc::channel(64);
+        drop(sender.send(pb::Frame { channel: 0, data: id.to_string().into() }).await);
+        n_left = n_left.saturating_sub(1);
+        match masters.stream(address, receiver).await {
+            Err(error) if error.code() == tonic::Code::NotFound && n_left > 0 => {}
+            opened => return opened.map(|incoming| (sender, incoming)),
+        }
+    }
+}
+
 pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStream) -> Result<(), tonic::Status> {
-    let (sender, receiver) = mpsc::channel(64);
-    let first = pb::Frame { channel: 0, data: open.id.clone().into() };
-    drop(sender.send(first).await);
-    let mut incoming = shared.options.masters.stream(master, receiver).await?;
+    let masters = learned(&shared.network.feed.lock().cluster);
+    let n_attempts = if masters.iter().any(|own| own == master) { 1 } else { masters.len() * ATTEMPTS_PER_MASTER };
+    let (sender, mut incoming) = open_at(&*shared.options.masters, (master, &open.id), n_attempts).await?;
     let result = match open.what.as_str() {
         "log" => log(shared, &open, &sender, &mut incoming).await,
         "exec" if let Some(command) = transfers::command_of(&open) => {
