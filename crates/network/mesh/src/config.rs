@@ -4,6 +4,7 @@ use crate::PublicKey;
 use crate::status::Exception;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -15,8 +16,9 @@ pub struct Config {
     pub mtu: u16,
     /// Their keys are distinct, and their subnets do not overlap.
     pub peers: Vec<Peer>,
-    /// The relays to connect to, as `HOST:PORT`.
+    /// The workers that relay, as `HOST:PORT`.
     pub relays: Vec<String>,
+    pub masters: Masters,
     /// `Some` if this node relays for others.
     pub relaying: Option<Relaying>,
     /// The pod and Service networks.
@@ -25,6 +27,15 @@ pub struct Config {
     pub checked: Vec<PublicKey>,
     /// The tunnel only reports these.
     pub exceptions: Vec<Exception>,
+}
+
+/// The addresses of the masters' relays, as `HOST:PORT`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Masters {
+    /// Of the worker's configuration.
+    pub configured: Vec<String>,
+    /// One for each master.
+    pub own: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -48,8 +59,32 @@ pub struct Relaying {
 }
 
 impl Config {
+    /// The connections to keep, each as an address and a number. An address that is no master's own can be that of a load
+    /// balancer. It gets a connection for each master, because two workers need a relay in common.
+    pub fn relay_connections(&self) -> BTreeSet<(String, usize)> {
+        let Masters { configured, own } = &self.masters;
+        let mut all = BTreeSet::from_iter(self.relays.iter().chain(configured).chain(own).map(|one| (one.clone(), 0)));
+        for shared in configured.iter().filter(|address| !own.contains(address)) {
+            all.extend((1..own.len()).map(|number| (shared.clone(), number)));
+        }
+        all
+    }
+
     /// Whether outer packets may be sent to an address. An inner address would lead back into the tunnel.
     pub fn is_outer(&self, address: IpAddr) -> bool {
         crate::is_routable(address) && !self.inner_networks.iter().any(|network| network.contains(&address))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_address_gets_a_connection_for_each_master() {
+        let masters = Masters { configured: vec!["lb".into(), "a".into()], own: vec!["a".into(), "b".into()] };
+        let config = Config { relays: vec!["w".into()], masters, ..Config::default() };
+        let addresses = Vec::from_iter(config.relay_connections().into_iter().map(|(address, _)| address));
+        assert_eq!(addresses, ["a", "b", "lb", "lb", "w"]);
     }
 }

@@ -26,6 +26,7 @@ pub use proxy::Ports as IngressPorts;
 pub use route_watch::RouteWatch;
 
 use listeners::Task;
+use mesh::config::Masters;
 use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
@@ -99,8 +100,7 @@ pub struct Daemon {
     problems: Vec<Error>,
     open_ports: BTreeSet<u16>,
     encryption: encryption::Encryption,
-    /// As `HOST:PORT`.
-    masters: Vec<String>,
+    masters: Masters,
     api: BTreeSet<SocketAddr>,
     blocked_dns: Option<input::Blocked>,
 }
@@ -128,7 +128,7 @@ impl Daemon {
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
-            masters: Vec::new(),
+            masters: Masters::default(),
             api: BTreeSet::new(),
             blocked_dns: None,
         }
@@ -162,7 +162,7 @@ impl Daemon {
     }
 
     /// Sets the masters whose relays the tunnel uses.
-    pub fn set_masters(&mut self, masters: Vec<String>) {
+    pub fn set_masters(&mut self, masters: Masters) {
         self.host_is_stale |= self.masters != masters && self.encryption.rules.is_some();
         self.masters = masters;
     }

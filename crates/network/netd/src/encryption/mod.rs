@@ -6,6 +6,7 @@ mod proofs;
 
 use crate::host::has_interface;
 use crate::{Error, Options, failed};
+use mesh::config::Masters;
 use mesh::{DEVICE, Phase, PublicKey};
 use netplan::Cluster;
 use netplan::encryption::{Known, Plan, Rules};
@@ -104,7 +105,7 @@ impl Encryption {
     }
 
     /// Turns a plain host plan into that of the cluster's phase. `masters` are their relays.
-    pub(crate) fn plan(&mut self, cluster: &Cluster, node: &str, links: &[Link], masters: &[String], host: &mut Host) {
+    pub(crate) fn plan(&mut self, cluster: &Cluster, node: &str, links: &[Link], masters: &Masters, host: &mut Host) {
         (self.known.applied, self.known.verified) = (self.report.borrow().phase, self.findings.verified.clone());
         self.known.proven.extend(self.findings.proven.iter().cloned());
         self.known.proven.retain(|(name, address)| {
@@ -113,7 +114,7 @@ impl Encryption {
         self.plan = netplan::encryption::plan(cluster, node, links, &self.known, host);
         self.rules = self.plan.as_ref().map(|plan| Arc::new(plan.rules.clone()));
         let Some(plan) = &mut self.plan else { return };
-        plan.config.relays.extend_from_slice(masters);
+        plan.config.masters = masters.clone();
         plan.reroute(cluster, &self.findings.mtus, host);
         if let Some(own) = cluster.nodes.get(node).and_then(|own| own.tunnel) {
             let now_ms = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64);

@@ -3,6 +3,7 @@
 use super::{Event, Identity};
 use crate::Member;
 use bytes::Bytes;
+use mesh::config::Config;
 use mesh::frame::{ALPN, Header, QUEUE_DELAY_MAX, Welcome};
 use mesh::paths::RelayId;
 use packet_relay::Reader;
@@ -22,6 +23,8 @@ const HEARTBEAT_EVERY: Duration = Duration::from_millis(1_500);
 const SILENCE_MAX: Duration = Duration::from_millis(3_500);
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 const RETRY: stdx::Backoff = stdx::Backoff::new(50, 2_000);
+/// Between the attempts to reach another master at the same address.
+const SEARCH: stdx::Backoff = stdx::Backoff::new(10, 60_000);
 const QUEUE_BYTES_MAX: usize = 2 << 20;
 const QUEUE_FRAMES_MAX: usize = 4_096;
 
@@ -64,6 +67,7 @@ pub(super) struct Client {
     pub(super) events: mpsc::Sender<Event>,
     /// A relay keeps one connection per node, and can have several addresses, such as the virtual IP.
     pub(super) connected: watch::Sender<BTreeSet<Member>>,
+    pub(super) config: watch::Receiver<Arc<Config>>,
 }
 
 /// Holds a relay's place in `Client::connected`.
@@ -96,17 +100,30 @@ impl Client {
         TlsConnector::from(Arc::new(config)).connect(name, BufReader::with_capacity(64 << 10, tcp)).await
     }
 
+    /// Returns once another attempt at an address that has led to `member` may lead to a relay without a connection.
+    async fn wait_for_chance(&self, member: &Member, n_failures: u32) {
+        let is_master = |member: &&Member| matches!(member, Member::Master { .. });
+        let mut connected = self.connected.subscribe();
+        loop {
+            let pause = Duration::from_millis(SEARCH.delay_ms(n_failures.saturating_add(1)));
+            if timeout(pause, connected.wait_for(|connected| !connected.contains(member))).await.is_ok() {
+                return;
+            }
+            let n_connected = connected.borrow().iter().filter(is_master).count();
+            if is_master(&member) && n_connected < self.config.borrow().masters.own.len() {
+                return;
+            }
+            drop(connected.changed().await);
+        }
+    }
+
     async fn connect(&self, address: &str, n_failures: &mut u32) -> io::Result<()> {
         let stream = timeout(CONNECT_MAX, self.handshake(address)).await??;
         let (member, address) = (self.identity.peer(stream.get_ref().1)?, stream.get_ref().0.get_ref().peer_addr()?);
         if !self.connected.send_if_modified(|connected| connected.insert(member.clone())) {
             drop(stream);
-            let mut connected = self.connected.subscribe();
-            return connected
-                .wait_for(|connected| !connected.contains(&member))
-                .await
-                .map(drop)
-                .map_err(io::Error::other);
+            self.wait_for_chance(&member, *n_failures).await;
+            return Ok(());
         }
         let _claim = Claim(self, &member);
         let (Member::Master { name } | Member::Worker { name, .. }) = member.clone();

@@ -46,8 +46,8 @@ impl Identity {
 
 pub(crate) struct Relays {
     client: Client,
-    /// By address.
-    tasks: BTreeMap<String, AbortOnDropHandle<()>>,
+    /// By the elements of `Config::relay_connections`.
+    tasks: BTreeMap<(String, usize), AbortOnDropHandle<()>>,
     connections: BTreeMap<RelayId, Connection>,
     /// The nonces of the reflection requests without a response.
     reflecting: BTreeMap<u64, RelayId>,
@@ -58,12 +58,13 @@ pub(crate) struct Relays {
 
 impl Relays {
     pub(crate) fn new(identity: Identity, events: mpsc::Sender<Event>) -> Relays {
+        let config = watch::Sender::default();
         Relays {
-            client: Client { identity, events, connected: watch::Sender::default() },
+            client: Client { identity, events, connected: watch::Sender::default(), config: config.subscribe() },
             tasks: BTreeMap::new(),
             connections: BTreeMap::new(),
             reflecting: BTreeMap::new(),
-            config: watch::Sender::default(),
+            config,
             own: Arc::default(),
             server: None,
         }
@@ -72,10 +73,11 @@ impl Relays {
     /// An error concerns only this node's own relay.
     pub(crate) fn configure(&mut self, config: &Arc<Config>) -> io::Result<()> {
         self.config.send_replace(config.clone());
-        self.tasks.retain(|address, _| config.relays.contains(address));
-        for address in &config.relays {
+        let wanted = config.relay_connections();
+        self.tasks.retain(|connection, _| wanted.contains(connection));
+        for (address, number) in wanted {
             let start = || AbortOnDropHandle::new(tokio::spawn(self.client.clone().run(address.clone())));
-            self.tasks.entry(address.clone()).or_insert_with(start);
+            self.tasks.entry((address.clone(), number)).or_insert_with(start);
         }
         if config.relaying.is_none() {
             self.server = None;

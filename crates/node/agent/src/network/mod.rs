@@ -250,7 +250,8 @@ pub(crate) async fn keep(state: &State) {
         let (update, revision) = {
             let mut feed = state.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
-            daemon.set_masters([state.options.addresses.clone(), learned(&feed.cluster)].concat());
+            let (configured, own) = (state.options.addresses.clone(), learned(&feed.cluster));
+            daemon.set_masters(mesh::config::Masters { configured, own });
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
         let (started, applied) = (Instant::now(), daemon.apply(update).await);
