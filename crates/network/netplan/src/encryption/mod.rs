@@ -28,6 +28,8 @@ pub const PINNED_MARK: u32 = 0x100;
 pub const HOST_MARK: u32 = 0x80;
 /// The bit of the connection mark that means "this leads to the API, which has TLS, and stays outside the tunnel".
 pub const API_MARK: u32 = 0x10;
+/// Of the addresses that a worker reports for its host. Every other worker receives them.
+pub const LINKS_MAX: usize = 16;
 /// Checking all pairs would cost the square of the number of nodes.
 const CHECKED_MAX: usize = 32;
 
@@ -41,6 +43,9 @@ pub struct Rules {
     pub hosts: BTreeSet<IpAddr>,
     /// Those of `hosts` whose nodes have a key, and so follow the phases.
     pub peers: BTreeSet<IpAddr>,
+    /// The other addresses of those nodes in the same networks. A connection from before the switch can have one as its
+    /// source.
+    pub unlisted: BTreeSet<IpAddr>,
     /// The addresses of this node that the host has.
     pub own: Vec<IpAddr>,
     /// The addresses that other nodes can tunnel to this one.
@@ -140,6 +145,14 @@ impl Inputs<'_> {
             if claim != (Claim::Dropped { has_key: false }) {
                 plan.rules.peers.insert(address);
             }
+        }
+        for node in self.cluster.nodes.values() {
+            let is_peers =
+                |link: &&IpNet| node.addresses.iter().any(|own| link.contains(own) && plan.rules.peers.contains(own));
+            let others = node.links.iter().take(LINKS_MAX).filter(is_peers).map(IpNet::addr);
+            let unlisted =
+                others.filter(|address| !plan.rules.hosts.contains(address) && plan.config.is_outer(*address));
+            plan.rules.unlisted.extend(unlisted);
         }
         plan.rules.reachable_at = owned.get(self.name).into_iter().flatten().chain(&plan.rules.own).copied().collect();
         let is_translated = |address: &IpAddr| plan.rules.reachable_at.contains(address) && !self.has_address(*address);

@@ -18,7 +18,13 @@ pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     for (destination, source) in rules.sources.iter().filter(|(_, source)| Family::of(**source) == f) {
         items.element(f, "wg_sources", destination, source);
     }
-    for (name, hosts) in [("wg_hosts", &rules.hosts), ("wg_peers", &rules.peers), ("wg_own", &rules.reachable_at)] {
+    let sets = [
+        ("wg_hosts", &rules.hosts),
+        ("wg_peers", &rules.peers),
+        ("wg_unlisted", &rules.unlisted),
+        ("wg_own", &rules.reachable_at),
+    ];
+    for (name, hosts) in sets {
         items.set(f, name, format!("type {address}"));
         for host in hosts.iter().filter(|host| Family::of(**host) == f) {
             items.element(f, name, host, "");
@@ -124,7 +130,12 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
     let mut arriving = vec!["type filter hook prerouting priority -300".into(), format!("iifname {inside}")];
     let mut leaving = vec!["type filter hook postrouting priority 90".into(), format!("oifname {inside}")];
     leaving.push(format!("meta mark & {TUNNEL_MARK:#x} != 0 {f} daddr @wg_hosts counter drop"));
+    // The tunnel does not accept these addresses, so an older connection from one must show that it is a host's own.
+    leaving.push(format!("{f} daddr @wg_unlisted ct direction reply ct mark & {HOST_MARK:#x} == 0 counter drop"));
+    // The source has been translated by then.
+    let mut translated = vec!["type filter hook postrouting priority 110".into(), format!("oifname {inside}")];
     for pods in of_family(&context.cluster.settings.pod_cidrs, f) {
+        translated.push(format!("{f} saddr {pods} counter drop"));
         arriving.push(format!("{f} saddr {pods} counter drop"));
         // This is before translation, so it spares node ports and the replies to masqueraded connections.
         arriving.push(format!("{f} daddr {pods} counter drop"));
@@ -132,6 +143,7 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
     }
     items.chain(f, "wg_plain_input", &arriving);
     items.chain(f, "wg_plain_output", &leaving);
+    items.chain(f, "wg_plain_source", &translated);
 
     // Conntrack and the translation of the destination come before this chain.
     let mut from_peers = vec![
@@ -148,6 +160,7 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
         "type filter hook prerouting priority -95".into(),
         format!("iifname {inside}"),
         format!("{f} saddr @wg_peers jump wg_plain_peer"),
+        format!("{f} saddr @wg_unlisted ct direction original ct mark set ct mark | {HOST_MARK:#x}"),
     ];
     items.chain(f, "wg_plain_tracked", &lines);
 }

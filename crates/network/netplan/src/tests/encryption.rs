@@ -164,6 +164,16 @@ fn a_public_address_is_a_candidate_and_is_tunneled_only_if_one_node_is_seen_ther
 }
 
 #[test]
+fn only_the_neighbours_of_a_listed_address_can_be_the_source_of_an_older_connection() {
+    let (mut worker, ..) = planned(Phase::Enforced, &MIXED);
+    for (name, links) in [("n2", ["192.0.2.2/24", "192.0.2.22/24", "172.17.0.1/16"]), ("n3", ["192.168.1.3/24"; 3])] {
+        worker.cluster.nodes.get_mut(name).unwrap().links = links.map(|link| link.parse().unwrap()).into();
+    }
+    let plan = encryption::plan(&worker.cluster, "n1", &[], &Known::default(), &Host::default()).unwrap();
+    assert_eq!(format!("{:?}", plan.rules.unlisted), "{192.0.2.22}");
+}
+
+#[test]
 fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
     let (_, plan, _) = planned(Phase::Enforced, &[MIXED[0], MIXED[1], MIXED[1]]);
     assert_eq!((plan.rules.hosts.len(), plan.problems.len()), (1, 1));

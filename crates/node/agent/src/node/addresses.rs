@@ -3,12 +3,11 @@
 use super::State;
 use crate::Options;
 use ipnet::IpNet;
+use netplan::encryption::LINKS_MAX;
 use objects::{Event, Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Every worker receives them.
-const LINKS_MAX: usize = 16;
 /// A name of dynamic DNS usually has this time to live.
 const RESOLVE_EVERY: Duration = Duration::from_secs(60);
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
