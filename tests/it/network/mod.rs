@@ -19,6 +19,7 @@ mod http;
 mod ingress;
 mod kubectl;
 mod lab;
+mod layouts;
 mod load_balancers;
 mod outages;
 mod pods;

@@ -59,6 +59,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "monitoring::"),
     ("tests", "network::disruptions"),
     ("tests", "network::encrypted"),
+    ("tests", "network::layouts::a_sample"),
     ("tests", "network::recoveries"),
     ("tests", "network::single_stack"),
     ("tests", "ops::a_cluster_outlives"),
