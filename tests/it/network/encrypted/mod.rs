@@ -24,6 +24,7 @@ fn behind_nat() {
         scenarios![nat::a_node_has_a_unique_address],
         scenarios![observing::the_dashboard_shows_each_path, observing::the_doctor_names_blocked_ports],
         scenarios![observing::an_unreachable_peer_raises_the_alert],
+        scenarios![observing::a_node_without_its_tunnel_is_not_ready],
         scenarios![nat::a_connection_survives_its_relay],
         scenarios![nat::a_connection_survives_new_addresses],
         scenarios![nat::a_narrow_path_gets_its_mtu],

@@ -4,10 +4,10 @@ use super::wait_for_paths;
 use crate::cluster::binary;
 use crate::monitoring::browser::Browser;
 use crate::monitoring::{dashboard, prometheus};
-use crate::network::lab::Lab;
+use crate::network::lab::{Lab, is_ready};
 use crate::network::probe::{PATIENCE, eventually};
 use serde_json::{Value, json};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
 pub(super) fn the_dashboard_shows_each_path(lab: &Lab) {
@@ -45,4 +45,17 @@ pub(super) fn an_unreachable_peer_raises_the_alert(lab: &Lab) {
             if alerts.len() == n_alerts { Ok(()) } else { Err(format!("{alerts:?}")) }
         });
     }
+}
+
+pub(super) fn a_node_without_its_tunnel_is_not_ready(lab: &Lab) {
+    // The tunnel process ends with its device, and the worker starts another within a second.
+    let port = eventually(PATIENCE, || {
+        lab.shell("worker-2", "ip link delete balsa-wg || true");
+        lab.on_node(2).enter(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 51_871))).map_err(|error| error.to_string())
+    });
+    let reason = "cannot use UDP port 51871";
+    lab.wait_for("node", "worker-2", reason, |node| !is_ready(node) && node["status"].to_string().contains(reason));
+    assert!(lab.cluster.ok(&["network", "status", "worker-2"]).contains(reason));
+    drop(port);
+    lab.wait_for("node", "worker-2", "Ready", is_ready);
 }
