@@ -55,25 +55,37 @@ pub(super) async fn mark_sharers(front: &Front, key: &Key) -> Result<(), store::
     Ok(())
 }
 
-/// Gives the node's substitute addresses to the `hostNetwork` pods that reported their status before it had them.
+/// The addresses that the `hostNetwork` pods of a registered node should have, and those that they may still have.
+fn host_addresses(view: &View, name: &str) -> Option<[Vec<IpAddr>; 2]> {
+    let node = view.get(&Key::new(registry::NODE, "", name)).filter(|node| Registration::of(node).is_some())?.value();
+    let (own, inner) = (internal_addresses(&node), tunnel_addresses(&node));
+    Some(if substitute_addresses(&node).is_empty() { [own, inner] } else { [inner, own] })
+}
+
+fn has_one_of(pod: &Record, addresses: &[IpAddr]) -> bool {
+    pod.header.pod_ips.first().is_some_and(|address| addresses.contains(address))
+}
+
+fn set_addresses(status: &mut Value, addresses: &[IpAddr]) {
+    if let Some(first) = addresses.first() {
+        PodStatus::edit(status).pod_ip().set(first.to_string());
+        PodStatus::edit(status).pod_ips().set(Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip}))));
+    }
+}
+
+/// Corrects the `hostNetwork` pods that reported their status before the node got or lost its substitute addresses.
 pub(super) async fn readdress_pods(front: &Front, name: &str) -> Result<(), store::Error> {
     let view = front.store.view();
-    let Some(node) = view.get(&Key::new(registry::NODE, "", name)).filter(|node| Registration::of(node).is_some())
-    else {
-        return Ok(());
-    };
-    let node = node.value();
-    if substitute_addresses(&node).is_empty() {
-        return Ok(());
-    }
-    let own = internal_addresses(&node);
-    let on_host = view.pods_of_node(name).filter(|pod| pod.header.pod_ips.first().is_some_and(|ip| own.contains(ip)));
-    let keys = Vec::from_iter(on_host.map(|pod| pod.key.clone()));
+    let Some([_, outdated]) = host_addresses(&view, name) else { return Ok(()) };
+    let keys =
+        Vec::from_iter(view.pods_of_node(name).filter(|pod| has_one_of(pod, &outdated)).map(|pod| pod.key.clone()));
     drop(view);
     let readdress = |view: &View, record: &Record| {
         let mut pod = record.value();
-        if let Some(status) = pod.get_mut("status") {
-            show_pod_addresses(view, name, status);
+        if let Some([current, outdated]) = host_addresses(view, name)
+            && has_one_of(record, &outdated)
+        {
+            set_addresses(&mut pod["status"], &current);
         }
         Ok(api::change(record, pod))
     };
@@ -103,9 +115,5 @@ pub(crate) fn show_pod_addresses(view: &View, node: &str, status: &mut Value) {
         return;
     }
     let node = view.get(&Key::new(registry::NODE, "", node)).filter(|node| Registration::of(node).is_some());
-    let addresses = node.map(|node| substitute_addresses(&node.value())).unwrap_or_default();
-    if let Some(first) = addresses.first() {
-        PodStatus::edit(status).pod_ip().set(first.to_string());
-        PodStatus::edit(status).pod_ips().set(Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip}))));
-    }
+    set_addresses(status, &node.map(|node| substitute_addresses(&node.value())).unwrap_or_default());
 }

@@ -227,12 +227,12 @@ async fn no_pod_or_service_has_the_tunnels_port_while_encryption_is_on() {
 }
 
 #[tokio::test]
-async fn a_pod_on_a_host_behind_nat_gets_its_tunnel_address_at_the_switch() {
+async fn a_pod_on_a_host_behind_nat_has_its_tunnel_address_while_the_node_sends_through_the_tunnel() {
     let (mut cluster, key) = (Cluster::of_two("wireguard").await, Key::new(registry::POD, "a", "on-host"));
     let status = json!({"hostIP": "192.0.2.1", "podIP": "192.0.2.1", "podIPs": [{"ip": "192.0.2.1"}]});
     let metadata = json!({"namespace": "a", "name": "on-host"});
     cluster.put(key.clone(), json!({"metadata": metadata, "spec": {"nodeName": "n2"}, "status": status})).await;
-    for (phase, expected) in [("Accepting", "192.0.2.1"), ("Sending", "10.0.1.0")] {
+    for (phase, expected) in [("Accepting", "192.0.2.1"), ("Sending", "10.0.1.0"), ("Accepting", "192.0.2.1")] {
         cluster.report(2, 2, phase).await;
         assert_eq!(cluster.front.store.view().get(&key).unwrap().value()["status"]["podIP"], expected);
     }
