@@ -61,7 +61,10 @@ pub struct Encryption {
     pub relays: Vec<String>,
     pub relaying: mesh::config::Relaying,
     pub key_rotation: String,
-    /// During the phase `Sending`: the nodes that are not ready. The switch does not wait for paths to them.
+    /// The phase is `Sending` on the way to `Enforced`, so every node still accepts plain text.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_rising: bool,
+    /// While the phase is rising: the nodes that are not ready. The switch does not wait for paths to them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<CompactString>,
 }

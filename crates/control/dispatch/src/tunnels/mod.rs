@@ -193,12 +193,13 @@ impl Switch {
         self.nodes.retain(|key, _| view.get(key).is_some());
         let settings = Settings::of(view);
         let phase = Phase::of_cluster(settings.is_on, self.nodes.values().copied());
-        let mut absent = Vec::new();
-        if phase == Phase::Sending {
+        let (is_rising, mut absent) = (settings.is_on && phase == Phase::Sending, Vec::new());
+        if is_rising {
             absent.extend(self.nodes.iter().filter(|(_, node)| !node.is_ready).map(|(key, _)| key.name.clone()));
         }
         self.entry = model::Encryption {
             phase,
+            is_rising,
             absent,
             relays: settings.relays.clone().unwrap_or_default(),
             relaying: Relaying { bytes_per_second: settings.relay_bytes_per_second },

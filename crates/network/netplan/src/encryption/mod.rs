@@ -209,7 +209,7 @@ impl Inputs<'_> {
 /// The peers whose paths must work before this node moves its traffic into the tunnel: the next ones by name.
 fn peers_to_check(cluster: &Cluster, name: &str, known: &Known) -> Vec<PublicKey> {
     let settings = &cluster.settings.encryption;
-    if settings.phase != Phase::Sending || known.applied != Some(Phase::Accepting) {
+    if !settings.is_rising || known.applied >= Some(Phase::Sending) {
         return Vec::new();
     }
     let (before, after): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|(other, _)| other.as_str() < name);

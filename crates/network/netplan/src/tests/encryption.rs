@@ -128,9 +128,10 @@ fn a_node_starts_sending_only_when_its_paths_to_the_ready_nodes_work() {
         (Some(Phase::Accepting), &[2, 3], &[], Phase::Sending),
         (Some(Phase::Accepting), &[2], &["n3"], Phase::Sending),
         (Some(Phase::Sending), &[], &[], Phase::Sending),
-        // The others can be enforcing, on their way to `Off`.
-        (None, &[], &[], Phase::Sending),
+        // The worker has restarted.
+        (None, &[], &[], Phase::Accepting),
     ] {
+        worker.cluster.settings.encryption.is_rising = true;
         worker.cluster.settings.encryption.absent = absent.iter().map(|name| (*name).into()).collect();
         let known =
             Known { applied, verified: verified.iter().map(|n| PublicKey([*n; 32])).collect(), ..Known::default() };
@@ -140,6 +141,10 @@ fn a_node_starts_sending_only_when_its_paths_to_the_ready_nodes_work() {
             (expected, if expected == Phase::Sending { 0 } else { 2 })
         );
     }
+    // On the way to `Off`, the others can still be enforcing.
+    worker.cluster.settings.encryption.is_rising = false;
+    let plan = encryption::plan(&worker.cluster, "n1", &[], &Known::default(), &Host::default()).unwrap();
+    assert_eq!(plan.rules.phase, Phase::Sending);
 }
 
 #[test]
