@@ -7,12 +7,15 @@ use cli_support::connection::Where;
 use cli_support::output::Format;
 use cli_support::rest::Rest;
 use mesh::Phase;
+use netplan::encryption::is_site_local;
+use netplan::model;
 use netplan::registration::Registration;
 use objects::encryption::{ENCRYPTION, KEY_ROTATION, SINCE, WIREGUARD};
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::views::{ConfigMap, Node};
 use objects::{Value, json};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/balsa-network";
@@ -78,13 +81,25 @@ impl Worker {
 
 async fn workers(rest: &Rest) -> Result<BTreeMap<String, Worker>> {
     let list = rest.get("/api/v1/nodes").await?.context("the server has no list of Nodes")?;
-    let worker = |node: &Value| Worker {
+    let nodes = list["items"].as_array().into_iter().flatten().filter(|node| has_capability(node, CAPABILITY_NETWORK));
+    let nodes = Vec::from_iter(nodes);
+    let models = Vec::from_iter(nodes.iter().copied().map(netplan::registration::node));
+    let worker = |node: &Value, is_behind_nat| Worker {
         registration: Registration::read(node),
         is_ready: condition(node, "Ready") == "True",
-        is_behind_nat: netplan::registration::node(node).is_behind_nat(),
+        is_behind_nat,
     };
-    let nodes = list["items"].as_array().into_iter().flatten().filter(|node| has_capability(node, CAPABILITY_NETWORK));
-    Ok(nodes.map(|node| (Node::of(node).name().into(), worker(node))).collect())
+    let named = |(node, is_behind_nat)| (Node::of(node).name().into(), worker(node, is_behind_nat));
+    Ok(nodes.into_iter().zip(behind_nat(&models)).map(named).collect())
+}
+
+/// The masters see no NAT for a worker at their own site. A worker on the Internet still reaches it only through NAT.
+fn behind_nat(nodes: &[model::Node]) -> Vec<bool> {
+    let is_private = |node: &model::Node| node.addresses.iter().copied().any(is_site_local);
+    let is_public = |node: &model::Node| node.addresses.iter().any(IpAddr::is_ipv4) && !is_private(node);
+    let has_public = nodes.iter().any(is_public);
+    let is_translated = |node: &model::Node| is_private(node) && node.public.iter().any(|address| !node.has(*address));
+    nodes.iter().map(|node| node.is_behind_nat() || has_public && is_translated(node)).collect()
 }
 
 async fn is_on(rest: &Rest) -> Result<bool> {
@@ -163,4 +178,21 @@ pub(crate) fn run(command: Command) -> Result<()> {
             Command::RotateKeys { .. } => rotate_keys(&rest).await,
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rented_server_is_behind_nat_only_for_a_worker_on_the_internet() {
+        let node = |address: &str, public: &[&str]| model::Node {
+            addresses: vec![address.parse().unwrap()],
+            public: public.iter().map(|address| address.parse().unwrap()).collect(),
+            ..model::Node::default()
+        };
+        let rented = node("172.31.0.5", &["203.0.113.10"]);
+        assert_eq!(behind_nat(&[rented.clone(), node("172.31.0.6", &["203.0.113.11"])]), [false, false]);
+        assert_eq!(behind_nat(&[rented, node("203.0.113.11", &[])]), [true, false]);
+    }
 }
