@@ -22,9 +22,12 @@ pub(super) fn for_status(state: &State) -> Vec<Value> {
     all
 }
 
-/// One address of each family. Debian's /etc/hosts leads a host's own name to loopback.
-fn choose_public(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
-    let mut addresses = Vec::from_iter(found.filter(|address| mesh::is_routable(*address)));
+/// One address of each family. Debian's /etc/hosts leads a host's own name to loopback, and AWS's DNS to its `own` private
+/// address.
+fn choose_public(found: impl Iterator<Item = IpAddr>, own: &[IpAddr]) -> Vec<IpAddr> {
+    let is_own_private = |address: IpAddr| mesh::is_private(address) && own.contains(&address);
+    let mut addresses =
+        Vec::from_iter(found.filter(|address| mesh::is_routable(*address) && !is_own_private(*address)));
     addresses.sort();
     addresses.dedup_by_key(|address| address.is_ipv4());
     addresses
@@ -34,7 +37,8 @@ fn choose_public(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
 pub(crate) async fn resolve_public(state: &State) {
     let Some(public) = &state.options.node.public_address else { return };
     let found = tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host((public.as_str(), 0))).await;
-    let addresses = choose_public(found.into_iter().flatten().flatten().map(|address| address.ip()));
+    let own = Vec::from_iter(state.addresses().iter().filter_map(|address| address.parse().ok()));
+    let addresses = choose_public(found.into_iter().flatten().flatten().map(|address| address.ip()), &own);
     if addresses.is_empty() {
         let message = format!("publicAddress: {public} has no usable IP address on this host; check its DNS record");
         return state.events.about_node(Event::warning("PublicAddressUnknown", message));
@@ -98,6 +102,9 @@ mod tests {
     #[test]
     fn a_public_name_gives_one_usable_address_of_each_family() {
         let found = ["2001:db8::1", "127.0.1.1", "203.0.113.9", "203.0.113.1"].map(|text| text.parse().unwrap());
-        assert_eq!(choose_public(found.into_iter()), [found[3], found[0]]);
+        assert_eq!(choose_public(found.into_iter(), &found), [found[3], found[0]]);
+        let private = [IpAddr::from([172, 31, 0, 20])];
+        assert_eq!(choose_public(private.into_iter(), &[]), private);
+        assert!(choose_public(private.into_iter(), &private).is_empty());
     }
 }
