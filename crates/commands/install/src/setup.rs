@@ -267,7 +267,9 @@ fn next_steps(config: &MasterConfig, tokens: &Bootstrap, has_worker: bool) -> St
     }
     text += &format!("\nOn each additional {master}:\n  balsa join {server}{flags} --token {}\n", tokens.master_token);
     if public.is_some() && config.vip.is_none() {
-        text += "  Add --public-address with that host's own, or with that of a load balancer for all masters.\n";
+        // A worker publishes the address for Ingresses and Services, whose ports such a load balancer lacks.
+        let other = if has_worker { "" } else { ", or with that of a load balancer for all masters" };
+        text += &format!("  Add --public-address with that host's own{other}.\n");
     }
     let join = |address: &str| format!("  balsa join {address} --token {}\n", tokens.worker_token);
     text += &format!("\nThen, on each worker:\n{}", join(public.as_ref().unwrap_or(&server)));
