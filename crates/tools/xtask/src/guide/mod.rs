@@ -3,6 +3,7 @@
 
 mod first_project;
 mod hosts;
+mod rented_server;
 mod runbooks;
 
 use crate::dev::output;
