@@ -58,6 +58,15 @@ fn after_an_upgrade() {
     });
 }
 
+#[test]
+fn during_an_upgrade() {
+    const NAME: &str = "network::encrypted::during_an_upgrade";
+    run(NAME, &[scenarios![switch::each_member_is_upgraded_under_load]], || {
+        let old = crate::upgrade::older_binary(NAME, 5)?;
+        Lab::up_by("dual", 3, 3, |flags| Cluster::up_by(&old, &[flags, &["--encrypt-network"]].concat()))
+    });
+}
+
 /// The frames that cross the switch during `work`.
 fn capture(lab: &Lab, work: impl FnOnce()) -> Vec<Vec<u8>> {
     let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll).unwrap();

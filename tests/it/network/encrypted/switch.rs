@@ -46,6 +46,27 @@ fn request(client: &Client, to: SocketAddr) {
     reply.unwrap_or_else(|error| panic!("{} -> {to}: {error}", client.name));
 }
 
+/// Uses every path and stream for as long as `change` runs, and returns the number of requests.
+fn under_load(
+    what: &str,
+    paths: &[(Client, IpAddr, [u16; 2])],
+    streams: &[TcpStream],
+    change: impl FnOnce() + Send,
+) -> usize {
+    let mut n_requests = 0;
+    std::thread::scope(|scope| {
+        let change = scope.spawn(change);
+        while !change.is_finished() {
+            paths.iter().for_each(|(client, ip, ports)| request(client, (*ip, ports[0]).into()));
+            for stream in streams {
+                echo(stream, 5_000).unwrap_or_else(|error| panic!("{what}: {stream:?}: {error}"));
+            }
+            n_requests += paths.len() + streams.len();
+        }
+    });
+    n_requests
+}
+
 pub(super) fn on_and_off_under_load(lab: &Lab) {
     let mut pod = lab.pod("on-host", 2, json!({}));
     pod["spec"]["hostNetwork"] = true.into();
@@ -54,19 +75,9 @@ pub(super) fn on_and_off_under_load(lab: &Lab) {
     let steps = [("encryption on", true), ("encryption off", false), ("encryption on", true), ("rotate-keys", true)];
     for (i, (command, is_encrypted)) in steps.into_iter().enumerate() {
         streams.extend(paths.iter().map(|(client, ip, ports)| open(client, *ip, ports[1])));
-        let mut n_requests = 0;
-        std::thread::scope(|scope| {
-            let change = scope.spawn(|| {
-                lab.cluster.ok(&Vec::from_iter(["network"].into_iter().chain(command.split(' '))));
-                std::thread::sleep(Duration::from_secs(1));
-            });
-            while !change.is_finished() {
-                paths.iter().for_each(|(client, ip, ports)| request(client, (*ip, ports[0]).into()));
-                for stream in &streams {
-                    echo(stream, 5_000).unwrap_or_else(|error| panic!("{command} (step {i}): {stream:?}: {error}"));
-                }
-                n_requests += paths.len() + streams.len();
-            }
+        let n_requests = under_load(&format!("{command} (step {i})"), &paths, &streams, || {
+            lab.cluster.ok(&Vec::from_iter(["network"].into_iter().chain(command.split(' '))));
+            std::thread::sleep(Duration::from_secs(1));
         });
         println!("{command}: {n_requests} requests, none failed");
         for (client, ip, ports) in paths.iter().filter(|(client, ..)| client.name != "outside") {
@@ -80,6 +91,28 @@ pub(super) fn on_and_off_under_load(lab: &Lab) {
     let ip = lab.pod_ips("web-2")[0];
     check("a node's source", &[lab.on_node(1).tcp(ip, 8080).reaches(&WEB[1..]).seen_as(lab.node_ip(1, Family::V4))]);
     lab.delete("pod", "on-host");
+}
+
+pub(super) fn each_member_is_upgraded_under_load(lab: &Lab) {
+    let mut pod = lab.pod("on-host", 2, json!({}));
+    pod["spec"]["hostNetwork"] = true.into();
+    lab.start(&[pod]);
+    let mut paths = crossings(lab);
+    paths.retain(|(client, ..)| client.name != "outside");
+    let streams = Vec::from_iter(paths.iter().map(|(client, ip, ports)| open(client, *ip, ports[1])));
+    for member in ["master-1", "master-2", "master-3", "worker-2", "worker-1", "worker-3"] {
+        let upgrade = || {
+            lab.cluster.dev(&["kill", member]);
+            lab.cluster.dev(&["up"]);
+            std::thread::sleep(Duration::from_secs(3));
+        };
+        let frames = capture(lab, || {
+            println!("{member}: {} requests, none failed", under_load(member, &paths, &streams, upgrade))
+        });
+        assert!(!has_marker(&frames), "plain text during the upgrade of {member}");
+    }
+    assert_eq!(lab.cluster.json(&["status"])["featureLevel"], 6);
+    wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct" && path["verified"] == true);
 }
 
 pub(super) fn ipv6_and_a_workers_relay_carry_the_tunnel(lab: &Lab) {
