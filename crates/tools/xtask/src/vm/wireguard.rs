@@ -48,6 +48,32 @@ fn while_blocked(lab: &Lab, family: &str, work: impl FnOnce() -> Result<()>) -> 
     on_worker(lab, 2, &format!("nft delete table {family} blocked")).map(drop)
 }
 
+/// worker-2 loses its device twice, and its clock is an hour earlier the second time. Only worker-2 has traffic.
+fn set_clock_back(lab: &Lab) -> Result<()> {
+    let node: Value = serde_json::from_str(&balsa(lab, "get node worker-1 -o json")?)?;
+    let subnet = node["spec"]["podCIDR"].as_str().and_then(|text| text.split_once('/'));
+    let (address, _) = subnet.context("the Node has no subnet")?;
+    for step in ["+1 hour", "-1 hour"] {
+        lab.machine.run(&format!("date -s '{step}'"))?;
+        on_worker(lab, 2, "ip link delete balsa-wg")?;
+        wait("the new device", || on_worker(lab, 2, &format!("ip route get {address} | grep balsa-wg")).map(Some))?;
+        // WireGuard itself would need the end of the old session, after 180 s.
+        on_worker(lab, 2, &format!("busybox ping -w 40 {address} | grep -m 1 'bytes from'"))?;
+    }
+    Ok(())
+}
+
+/// Drops the four types of WireGuard messages, and passes the probes.
+fn drop_wireguard(lab: &Lab) -> Result<()> {
+    let rule = "iifname eth0 udp dport 51871 @th,64,32 { 0x01000000, 0x02000000, 0x03000000, 0x04000000 } drop";
+    on_worker(
+        lab,
+        2,
+        &format!("nft 'table inet signature {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}'"),
+    )?;
+    exchange(lab, ["kernel"; 2], "master-1")
+}
+
 fn mixed_on_one_link(lab: &Lab) -> Result<String> {
     let backends = ["kernel", "userspace"];
     let up = "dev up --masters 1 --workers 2 --ip-family dual --profile slow-disk";
@@ -63,7 +89,11 @@ fn mixed_on_one_link(lab: &Lab) -> Result<String> {
     }
     balsa(lab, "network rotate-keys")?;
     exchange(lab, backends, "")?;
-    Ok("IPv4 and IPv6 passed both ways: directly in each family, through a relay, and with new keys".into())
+    set_clock_back(lab)?;
+    drop_wireguard(lab)?;
+    Ok("IPv4 and IPv6 passed both ways: directly in each family, through a relay, with new keys, after a clock was set \
+        back, and around a firewall that drops WireGuard"
+        .into())
 }
 
 fn kernels_behind_nat(lab: &Lab) -> Result<String> {
