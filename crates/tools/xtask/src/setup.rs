@@ -108,7 +108,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 29] = [
+    let table: [(Purpose, bool, &[&str]); 30] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -117,6 +117,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Run, has_cni(), &["containernetworking-plugins"]),
         (Purpose::Run, exists("nft"), &["nftables"]),
         (Purpose::Run, exists("ip"), &["iproute2"]),
+        (Purpose::Test, exists("sysctl"), &["procps"]),
         // The demo's and the tests' image is made of it.
         (Purpose::Run, busybox(), &["busybox-static"]),
         // The demo's application.
