@@ -11,6 +11,7 @@ mod process;
 mod relays;
 mod sessions;
 mod socket;
+mod sources;
 mod transport;
 mod userspace;
 

@@ -172,7 +172,8 @@ impl Tunnel {
         Ok(())
     }
 
-    fn receive(&mut self, Arrival { source, range, stride }: Arrival) {
+    fn receive(&mut self, Arrival { source, local, range, stride }: Arrival) {
+        self.transport.arrived_at = local;
         for message in (Batch { bytes: &self.buffer[range], stride }).messages() {
             match &mut self.backend {
                 Backend::Userspace(userspace) if !message.starts_with(&[datagram::MAGIC]) => {

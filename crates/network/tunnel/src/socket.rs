@@ -5,7 +5,8 @@
 
 use crate::Batch;
 use mesh::{PORT, datagram};
-use nix::libc::{self, c_int};
+use nix::errno::Errno;
+use nix::libc::{self, c_int, in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -27,9 +28,18 @@ pub(crate) struct Port {
     is_raw: bool,
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct Route {
+    pub(crate) to: SocketAddr,
+    /// With `None`, or if the host has lost this address, the kernel chooses.
+    pub(crate) from: Option<IpAddr>,
+}
+
 /// Datagrams from one source.
 pub(crate) struct Arrival {
     pub(crate) source: SocketAddr,
+    /// The address of this host at which they arrived.
+    pub(crate) local: Option<IpAddr>,
     /// In the caller's buffer.
     pub(crate) range: Range<usize>,
     pub(crate) stride: usize,
@@ -88,6 +98,11 @@ fn open(any: IpAddr, is_raw: bool) -> io::Result<AsyncFd<Socket>> {
     let socket = Socket::new(Domain::for_address(address), ty.nonblocking(), Some(Protocol::UDP))?;
     enlarge_buffers(&socket)?;
     allow_fragments(&socket, any, true)?;
+    if any.is_ipv4() {
+        set_option(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, 1)?;
+    } else {
+        set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
+    }
     if is_raw {
         socket.attach_filter(&probe_filter(any.is_ipv4()))?;
         if any.is_ipv6() {
@@ -117,6 +132,30 @@ fn skip_headers(packet: &[u8], is_ipv4: bool) -> Option<(u16, usize)> {
     Some((u16::from_be_bytes([high, low]), start + UDP_HEADER_BYTES))
 }
 
+/// With `stride`, the kernel divides the bytes into datagrams of that size.
+fn send_message(socket: &Socket, Route { to, from }: Route, parts: &[IoSlice], stride: Option<u16>) -> io::Result<()> {
+    let send = |source: Option<ControlMessage>| {
+        let segments = stride.as_ref().map(ControlMessage::UdpGsoSegments);
+        let control = Vec::from_iter(segments.into_iter().chain(source));
+        sendmsg(socket.as_raw_fd(), parts, &control, MsgFlags::empty(), Some(&SockaddrStorage::from(to))).map(drop)
+    };
+    let sent = match from {
+        None => return Ok(send(None)?),
+        Some(IpAddr::V4(from)) => {
+            let from = in_addr { s_addr: u32::from_ne_bytes(from.octets()) };
+            let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: from, ipi_addr: from };
+            send(Some(ControlMessage::Ipv4PacketInfo(&info)))
+        }
+        Some(IpAddr::V6(from)) => {
+            let info = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: from.octets() }, ipi6_ifindex: 0 };
+            send(Some(ControlMessage::Ipv6PacketInfo(&info)))
+        }
+    };
+    // IPv4 and IPv6 report a source that the host lacks with these errors.
+    let is_lost = matches!(sent, Err(Errno::ENETUNREACH | Errno::EINVAL));
+    Ok(if is_lost { send(None) } else { sent }?)
+}
+
 impl Port {
     pub(crate) fn open(is_raw: bool) -> io::Result<Port> {
         let v6 = match open(Ipv6Addr::UNSPECIFIED.into(), is_raw) {
@@ -131,29 +170,29 @@ impl Port {
         Ok(socket.ok_or(io::ErrorKind::NetworkUnreachable)?.get_ref())
     }
 
-    pub(crate) fn send(&self, to: SocketAddr, batch: Batch) -> io::Result<()> {
-        let socket = self.socket_for(to)?;
+    pub(crate) fn send(&self, route: Route, batch: Batch) -> io::Result<()> {
+        let socket = self.socket_for(route.to)?;
         if self.is_raw {
+            let raw = Route { to: SocketAddr::new(route.to.ip(), 0), ..route };
             return batch.messages().try_for_each(|message| {
-                let header = [PORT, to.port(), (UDP_HEADER_BYTES + message.len()) as u16, 0].map(u16::to_be_bytes);
-                let parts = [IoSlice::new(header.as_flattened()), IoSlice::new(message)];
-                socket.send_to_vectored(&parts, &SocketAddr::new(to.ip(), 0).into()).map(drop)
+                let length = (UDP_HEADER_BYTES + message.len()) as u16;
+                let header = [PORT, route.to.port(), length, 0].map(u16::to_be_bytes);
+                send_message(socket, raw, &[IoSlice::new(header.as_flattened()), IoSlice::new(message)], None)
             });
         }
-        if batch.bytes.len() > batch.stride {
-            let (stride, address) = (batch.stride as u16, SockaddrStorage::from(to));
-            let (parts, segments) = ([IoSlice::new(batch.bytes)], [ControlMessage::UdpGsoSegments(&stride)]);
-            // This fails if the datagrams need fragments, and on some devices.
-            if sendmsg(socket.as_raw_fd(), &parts, &segments, MsgFlags::empty(), Some(&address)).is_ok() {
-                return Ok(());
-            }
+        // This fails if the datagrams need fragments, and on some devices.
+        if batch.bytes.len() > batch.stride
+            && send_message(socket, route, &[IoSlice::new(batch.bytes)], Some(batch.stride as u16)).is_ok()
+        {
+            return Ok(());
         }
-        batch.messages().try_for_each(|message| socket.send_to(message, &to.into()).map(drop))
+        batch.messages().try_for_each(|message| send_message(socket, route, &[IoSlice::new(message)], None))
     }
 
-    pub(crate) fn send_unfragmented(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
+    pub(crate) fn send_unfragmented(&self, route: Route, datagram: &[u8]) -> io::Result<()> {
+        let to = route.to;
         allow_fragments(self.socket_for(to)?, to.ip(), false)?;
-        let sent = self.send(to, Batch::single(datagram));
+        let sent = self.send(route, Batch::single(datagram));
         allow_fragments(self.socket_for(to)?, to.ip(), true).and(sent)
     }
 
@@ -170,12 +209,19 @@ impl Port {
     }
 
     fn read(&self, socket: &Socket, buffer: &mut [u8]) -> io::Result<Arrival> {
-        let (mut parts, mut space) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(c_int));
+        let (mut parts, mut space) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(c_int, in6_pktinfo));
         let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty())?;
         let source = message.address.as_ref().and_then(socket_address).ok_or(io::ErrorKind::InvalidData)?;
-        let mut arrival = Arrival { source, range: 0..message.bytes, stride: message.bytes };
-        if let Some(ControlMessageOwned::UdpGroSegments(stride)) = message.cmsgs()?.next() {
-            arrival.stride = stride as usize;
+        let mut arrival = Arrival { source, local: None, range: 0..message.bytes, stride: message.bytes };
+        for control in message.cmsgs()? {
+            match control {
+                ControlMessageOwned::UdpGroSegments(stride) => arrival.stride = stride as usize,
+                ControlMessageOwned::Ipv4PacketInfo(info) => {
+                    arrival.local = Some(info.ipi_spec_dst.s_addr.to_ne_bytes().into());
+                }
+                ControlMessageOwned::Ipv6PacketInfo(info) => arrival.local = Some(info.ipi6_addr.s6_addr.into()),
+                _ => {}
+            }
         }
         if self.is_raw {
             let packet = &buffer[arrival.range.clone()];
@@ -184,5 +230,21 @@ impl Port {
             arrival.range.start = start;
         }
         Ok(arrival)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_datagram_has_the_given_source_unless_the_host_lacks_it() {
+        let bind = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (sender, receiver) = (Socket::from(bind()), bind());
+        for (from, expected) in [([127, 0, 0, 2], "127.0.0.2"), ([192, 0, 2, 77], "127.0.0.1")] {
+            let route = Route { to: receiver.local_addr().unwrap(), from: Some(from.into()) };
+            send_message(&sender, route, &[IoSlice::new(b"x")], None).unwrap();
+            assert_eq!(receiver.recv_from(&mut [0]).unwrap().1.ip().to_string(), expected);
+        }
     }
 }

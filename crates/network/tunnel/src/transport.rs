@@ -5,7 +5,8 @@ use crate::backlog::Backlog;
 use crate::control::Findings;
 use crate::keys::PrivateKey;
 use crate::relays::Relays;
-use crate::socket::{Port, socket_address};
+use crate::socket::{Port, Route, socket_address};
+use crate::sources::Sources;
 use aws_lc_rs::hmac;
 use mesh::config::{Config, Peer};
 use mesh::datagram::{CANDIDATES_MAX, Datagram, Probe, Receipt};
@@ -15,7 +16,7 @@ use mesh::proofs::{Challenge, Proofs};
 use mesh::status::{self, Dropped, PathState};
 use mesh::{MTU_MIN, PORT, PublicKey, WIREGUARD_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,14 @@ struct Contact {
     peer: Peer,
     probe_key: hmac::Key,
     paths: Paths,
+    sources: Sources,
     backlog: Backlog,
+}
+
+impl Contact {
+    fn route(&self, now: Duration, to: SocketAddr) -> Route {
+        Route { to, from: self.sources.get(now, to) }
+    }
 }
 
 pub(crate) struct Transport {
@@ -41,6 +49,8 @@ pub(crate) struct Transport {
     pub(crate) dropped: Dropped,
     /// The time of the event that is being handled.
     pub(crate) now: Duration,
+    /// This host's address in the datagram that is being handled.
+    pub(crate) arrived_at: Option<IpAddr>,
     /// The peers that have lost their sessions. The back end takes them.
     pub(crate) restarted: BTreeSet<PublicKey>,
     /// The peers that accept nothing of the current session. The back end takes them.
@@ -68,6 +78,7 @@ impl Transport {
             relays,
             dropped: Dropped::default(),
             now: Duration::ZERO,
+            arrived_at: None,
             restarted: BTreeSet::new(),
             stalled: BTreeSet::new(),
             key: key.clone(),
@@ -137,7 +148,8 @@ impl Transport {
         if !self.contacts.contains_key(&key) {
             let peer = self.config.peers[*self.positions.get(&key)?].clone();
             let (probe_key, paths) = (self.key.probe_key(key)?, Paths::new(rand::random()));
-            self.contacts.insert(key, Contact { peer, probe_key, paths, backlog: Backlog::default() });
+            let (sources, backlog) = (Sources::default(), Backlog::default());
+            self.contacts.insert(key, Contact { peer, probe_key, paths, sources, backlog });
         }
         self.contacts.get_mut(&key)
     }
@@ -166,7 +178,7 @@ impl Transport {
         let n_peers = self.contacts.len();
         let Some(contact) = self.contacts.get_mut(&key) else { return };
         let is_sent = match contact.paths.chosen().map(|chosen| chosen.path) {
-            Some(Path::Direct(address)) => self.port.send(address, batch).is_ok(),
+            Some(Path::Direct(address)) => self.port.send(contact.route(self.now, address), batch).is_ok(),
             Some(Path::Relay(id)) => NonZeroU16::new(batch.stride as u16).is_some_and(|stride| {
                 self.relays.send(id, &Header::Data { peer: contact.peer.name.clone(), stride }, batch.bytes)
             }),
@@ -191,32 +203,40 @@ impl Transport {
         bytes.extend_from_slice(hmac::sign(&contact.probe_key, &bytes).as_ref());
         let is_sent = match path {
             Path::Direct(address) if !self.config.is_outer(address.ip()) => false,
-            Path::Direct(address) if mtu > Some(MTU_MIN) => self.port.send_unfragmented(address, &bytes).is_ok(),
-            Path::Direct(address) => self.port.send(address, Batch::single(&bytes)).is_ok(),
+            Path::Direct(address) if mtu > Some(MTU_MIN) => {
+                self.port.send_unfragmented(contact.route(self.now, address), &bytes).is_ok()
+            }
+            Path::Direct(address) => self.port.send(contact.route(self.now, address), Batch::single(&bytes)).is_ok(),
             Path::Relay(id) => self.relays.send(id, &Header::Probe { peer: contact.peer.name.clone() }, &bytes),
         };
         tracing::trace!(peer = contact.peer.name, ?path, mtu, is_sent, "probe");
     }
 
     /// Sends a datagram with the tag that a peer checks.
-    fn send_signed(&mut self, key: PublicKey, address: SocketAddr, datagram: &Datagram) {
+    fn send_signed(&mut self, key: PublicKey, route: Route, datagram: &Datagram) {
         let Some(contact) = self.contact(key) else { return };
         let mut bytes = datagram.encode(0);
         bytes.extend_from_slice(hmac::sign(&contact.probe_key, &bytes).as_ref());
-        self.send_to(address, &bytes);
+        self.send_on(route, &bytes);
     }
 
     fn send_challenges(&mut self) {
         for Challenge { peer, address, nonce } in self.proofs.poll(self.now) {
-            self.send_signed(peer, (address, PORT).into(), &Datagram::Challenge { sender: self.public.0, nonce });
+            let route = Route { to: (address, PORT).into(), from: None };
+            self.send_signed(peer, route, &Datagram::Challenge { sender: self.public.0, nonce });
         }
     }
 
     /// Sends a datagram that belongs to no peer's path.
-    pub(crate) fn send_to(&self, address: SocketAddr, datagram: &[u8]) {
-        if let Err(error) = self.port.send(address, Batch::single(datagram)) {
-            tracing::trace!(%address, %error, "cannot send a datagram");
+    fn send_on(&self, route: Route, datagram: &[u8]) {
+        if let Err(error) = self.port.send(route, Batch::single(datagram)) {
+            tracing::trace!(address = %route.to, %error, "cannot send a datagram");
         }
+    }
+
+    /// Responds to the datagram that is being handled.
+    pub(crate) fn respond(&self, to: SocketAddr, datagram: &[u8]) {
+        self.send_on(Route { to, from: self.arrived_at }, datagram);
     }
 
     /// Handles a datagram that is not a WireGuard message.
@@ -227,12 +247,13 @@ impl Transport {
                 self.dropped.unauthenticated += u64::from(!self.relays.reflected(nonce, address));
             }
             (Ok(Datagram::Reflect { .. }), Path::Direct(source)) => match self.relays.own.reflect(bytes, source) {
-                Some(response) => self.send_to(source, &response),
+                Some(response) => self.respond(source, &response),
                 None => self.dropped.unauthenticated += 1,
             },
             (Ok(Datagram::Challenge { sender, nonce }), Path::Direct(source)) => {
                 if self.config.is_outer(source.ip()) && self.authenticate(PublicKey(sender), bytes).is_some() {
-                    self.send_signed(PublicKey(sender), source, &Datagram::Proof { sender: self.public.0, nonce });
+                    let route = Route { to: source, from: self.arrived_at };
+                    self.send_signed(PublicKey(sender), route, &Datagram::Proof { sender: self.public.0, nonce });
                 }
             }
             (Ok(Datagram::Proof { sender, nonce }), Path::Direct(_)) => {
@@ -263,7 +284,12 @@ impl Transport {
         let Some(contact) = self.contacts.get_mut(&sender) else { return };
         match contact.paths.receive(self.now, from, probe, Receipt::parse(signed)) {
             Received::Replayed => return self.dropped.replayed += 1,
-            Received::Respond(pong) => self.send_probe(sender, pong),
+            Received::Respond(pong) => {
+                if let (Path::Direct(remote), Some(local)) = (from, self.arrived_at) {
+                    contact.sources.record(self.now, remote, local);
+                }
+                self.send_probe(sender, pong);
+            }
             Received::PeerRestarted => self.restarted.extend([sender]),
             Received::Confirmed => {}
         }
@@ -310,7 +336,7 @@ impl Transport {
     pub(crate) fn discover(&mut self) {
         self.next_discovery = self.now + DISCOVER_EVERY;
         for (relay, request) in self.relays.reflect() {
-            self.send_to(relay, &request);
+            self.send_on(Route { to: relay, from: None }, &request);
         }
         if let Ok(interfaces) = nix::ifaddrs::getifaddrs() {
             let addresses = interfaces.filter_map(|interface| Some(socket_address(&interface.address?)?.ip()));

@@ -117,7 +117,7 @@ impl Userspace {
 
     pub(crate) fn receive_direct(&mut self, source: SocketAddr, message: &[u8], transport: &mut Transport) {
         if let Some(cookie) = self.sessions.decrypt(transport.now, source, message, &mut transport.dropped) {
-            transport.send_to(source, &cookie);
+            transport.respond(source, &cookie);
         }
     }
 
