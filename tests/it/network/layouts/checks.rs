@@ -1,9 +1,9 @@
 //! What must hold in every layout, before and after its event.
 
 use super::capture::Capture;
-use super::events;
 use super::sites::{Sites, client, output};
 use super::traffic::{self, Flow, Target, Worker, for_all, named};
+use super::{events, forgotten};
 use crate::network::dns_wire;
 use crate::network::lab::{cluster_ips, items};
 use crate::network::probe::{Client, PATIENCE, eventually};
@@ -236,6 +236,9 @@ pub(super) fn run(layout: Layout, dir: &Path) {
         capture
     };
     note("the event is over");
-    check_all(&sites, &workers, &capture);
+    let flows = check_all(&sites, &workers, &capture);
     capture.assert_no_plain_text("after the event");
+    forgotten::send_late(&sites, &flows);
+    check_status(&sites, &flows, &capture);
+    capture.assert_no_plain_text("on forgotten connections");
 }

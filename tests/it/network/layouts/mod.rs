@@ -5,6 +5,7 @@
 mod capture;
 mod checks;
 mod events;
+mod forgotten;
 mod sites;
 mod traffic;
 

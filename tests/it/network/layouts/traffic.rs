@@ -42,7 +42,7 @@ pub(super) enum Target {
 
 #[derive(Clone, Debug)]
 pub(super) struct Flow {
-    from: Client,
+    pub(super) from: Client,
     pub(super) to: SocketAddr,
     pub(super) target: Target,
     /// The client's host, and the server's.

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The bit of the packet mark that routes a packet for a node's address into the tunnel. In the connection mark, it means
-/// that the connection arrives through the tunnel. It is not a bit of 51820, which wg-quick uses.
+/// that the connection arrives through the tunnel, or may have. It is not a bit of 51820, which wg-quick uses.
 pub const TUNNEL_MARK: u32 = 0x400;
 /// The bit of the connection mark that means "the source translation survives a change of the route".
 pub const PINNED_MARK: u32 = 0x100;

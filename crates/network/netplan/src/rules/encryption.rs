@@ -11,6 +11,10 @@ use crate::nft::{Family, Items};
 use mesh::{DEVICE, Phase};
 use std::net::IpAddr;
 
+/// The source ports of the pods' connections to other hosts. They lie below the node ports and the ephemeral ports, and
+/// above those of most servers, so a host that has forgotten such a connection can still tell it from its own.
+const POD_PORTS: &str = "10000-29999";
+
 pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     let Some(rules) = &context.local.encryption else { return };
     let address = f.address_type();
@@ -58,12 +62,16 @@ fn translate(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     // The kernel forgets a masqueraded connection when its route moves to another device.
     let snat = format!("ct mark set ct mark | {PINNED_MARK:#x} snat to {f} daddr map @wg_sources");
     let otherwise = format!("ct mark set ct mark & {:#x} masquerade fully-random", !PINNED_MARK);
-    items.chain(f, "wg_masquerade", &[format!("ct mark & {API_MARK:#x} == 0 {snat} fully-random"), otherwise]);
+    let to_host = format!("{f} daddr @wg_hosts meta l4proto {{ tcp, udp }} {snat} : {POD_PORTS} fully-random");
+    let is_tunneled = format!("ct mark & {API_MARK:#x} == 0");
+    let lines = [format!("{is_tunneled} {to_host}"), format!("{is_tunneled} {snat} fully-random"), otherwise];
+    items.chain(f, "wg_masquerade", &lines);
     // These two chains see only the connections that the base chains have not translated.
     let own = of_family(&context.node.pod_cidrs, f);
     let foreign = format!("oifname \"{DEVICE}\" {}", outside(&format!("{f} saddr"), &own));
     let lines = [
         "type nat hook postrouting priority 101".into(),
+        format!("{foreign}ct status dnat {to_host}"),
         format!("{foreign}ct status dnat {snat}"),
         format!("{foreign}fib saddr type local {snat}"),
     ];
@@ -93,7 +101,7 @@ fn from_public_addresses(rules: &Rules, own: IpAddr) -> Vec<String> {
 fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     let mut encrypted = Vec::new();
     if rules.phase >= Phase::Sending {
-        encrypted.push(format!("ct direction reply ct mark & {TUNNEL_MARK:#x} != 0"));
+        encrypted.push(format!("ct mark & {TUNNEL_MARK:#x} != 0"));
         encrypted.push(format!("ct direction original ct mark & {SERVICE_MARK} != 0"));
         encrypted.push(format!("meta mark {PROXY_MARK}"));
         for own in of_family(&context.node.pod_cidrs, f) {
@@ -122,7 +130,23 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
         &["type filter hook prerouting priority -90".into(), remember, to_api.clone(), to_hosts.clone()],
     );
     let outer = format!("udp sport {} accept", mesh::PORT);
-    items.chain(f, "wg_output", &["type route hook output priority -90".into(), outer, to_api, to_hosts]);
+    let mut lines = vec!["type route hook output priority -90".into(), outer, to_api];
+    if rules.phase == Phase::Enforced {
+        lines.extend(to_forgotten_pods(f));
+    }
+    lines.push(to_hosts);
+    items.chain(f, "wg_output", &lines);
+}
+
+/// Marks what a server of this host sends on a pod's connection whose conntrack entry has expired or was flushed.
+fn to_forgotten_pods(f: Family) -> [String; 3] {
+    let (to_peer, remember) = (format!("{f} daddr @wg_peers"), format!("ct mark set ct mark | {TUNNEL_MARK:#x}"));
+    [
+        format!("ct state new {to_peer} udp dport {POD_PORTS} {remember}"),
+        format!("ct state new {to_peer} tcp dport {POD_PORTS} tcp flags & syn == 0 {remember}"),
+        // Such as a segment with FIN, which gets no entry.
+        format!("ct state invalid {to_peer} tcp dport {POD_PORTS} meta mark set meta mark | {TUNNEL_MARK:#x}"),
+    ]
 }
 
 fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
