@@ -550,6 +550,7 @@ fn begin_work(
         hub: hub.clone(),
         ca: start.ca.clone(),
         api_address,
+        public_address: config.public_server(),
     };
     let tasks = plane.tasks_by_role();
     tasks.heartbeats.into_iter().for_each(|task| drop(threads.sessions.spawn(task)));

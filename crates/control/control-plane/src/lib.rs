@@ -26,6 +26,8 @@ pub struct ControlPlane {
     pub ca: String,
     /// This master's endpoint of the Service `default/kubernetes`.
     pub api_address: Option<SocketAddr>,
+    /// Where other sites reach this master, as `HOST:PORT`.
+    pub public_address: Option<String>,
     pub autoscalers: controllers::autoscaler::Memories,
     /// From `silence_of`.
     pub silence: controllers::Silence,
@@ -52,7 +54,8 @@ pub struct Tasks {
 impl ControlPlane {
     /// The caller decides where each task runs.
     pub fn tasks_by_role(self) -> Tasks {
-        let ControlPlane { node, front, hub, api_address, manager: options, .. } = self.clone();
+        let ControlPlane { node, front, hub, manager: options, .. } = self.clone();
+        let own_keys = self.own_keys();
         let (liveness, meter) = (hub.liveness.clone(), options.meter);
         Tasks {
             control: [
@@ -61,10 +64,17 @@ impl ControlPlane {
             ],
             routing: hub.route_changes(front.store).boxed(),
             heartbeats: [
-                send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),
+                send_heartbeats(node.clone(), liveness.clone(), own_keys).boxed(),
                 receive_heartbeats(node, liveness).boxed(),
             ],
         }
+    }
+
+    /// What this master reports about itself with its heartbeats.
+    fn own_keys(&self) -> Vec<String> {
+        let Some(own) = self.api_address else { return Vec::new() };
+        let public = self.public_address.iter().map(|public| Liveness::public_key(own, public));
+        public.chain([Liveness::master_key(own)]).collect()
     }
 
     /// All tasks, for a caller with one thread.
@@ -78,10 +88,19 @@ impl FactSource for ControlPlane {
     fn facts(&self) -> Facts {
         let liveness = &self.hub.liveness;
         let (id, elapsed_ms) = liveness.window();
+        let masters = liveness.masters(self.api_address);
+        let public_of = |master: &SocketAddr| {
+            if Some(*master) == self.api_address {
+                self.public_address.clone()
+            } else {
+                liveness.public_address(*master)
+            }
+        };
         Facts {
             silence: self.silence.clone(),
             ca: self.ca.clone(),
-            masters: liveness.masters(self.api_address),
+            public_addresses: masters.iter().flatten().filter_map(public_of).collect(),
+            masters,
             tenure: controllers::Tenure { id, elapsed_ms },
             usage: self.hub.usage.history.clone(),
             autoscalers: self.autoscalers.clone(),
@@ -95,7 +114,7 @@ impl FactSource for ControlPlane {
     }
 }
 
-async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Option<SocketAddr>) {
+async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, own_keys: Vec<String>) {
     let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -103,7 +122,7 @@ async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Optio
         liveness.forget_old();
         let mut heartbeats = liveness.own_silent_ms();
         if node.status().members.iter().any(|member| member.id == node.id()) {
-            heartbeats.extend(api_address.map(|address| (Liveness::master_key(address), 0)));
+            heartbeats.extend(own_keys.iter().map(|key| (key.clone(), 0)));
         }
         if let Err(error) = node.send_beats(heartbeats).await {
             tracing::debug!(%error, "the leader did not accept the heartbeats; the next batch supersedes them");

@@ -39,6 +39,8 @@ pub struct Facts {
     pub ca: String,
     /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.
     pub masters: Option<Vec<SocketAddr>>,
+    /// Those of `masters`, as `HOST:PORT`.
+    pub public_addresses: std::collections::BTreeSet<String>,
     pub tenure: Tenure,
     pub usage: Arc<parking_lot::RwLock<metering::History>>,
     pub autoscalers: autoscaler::Memories,

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// Starts the heartbeat key of a master. No node name contains a slash.
 const MASTER_PREFIX: &str = "master/";
+/// Starts the key under which a master reports its public address.
+const PUBLIC_PREFIX: &str = "public/";
 /// A master is no longer live after four missed heartbeats.
 const MASTER_SILENCE_MAX_MS: u64 = 2_000;
 
@@ -104,6 +106,20 @@ impl Liveness {
         let live = masters.filter(|(_, at)| is_recent(**at)).filter_map(|(address, _)| address.parse().ok());
         let live: BTreeSet<SocketAddr> = live.chain(own).collect();
         (!is_recent(*self.since.lock())).then(|| live.into_iter().collect())
+    }
+
+    /// The key under which a master reports its public address, as `HOST:PORT`.
+    pub fn public_key(api_address: SocketAddr, public: &str) -> String {
+        format!("{PUBLIC_PREFIX}{api_address}/{public}")
+    }
+
+    /// The public address that a master has reported with its last heartbeat.
+    pub fn public_address(&self, api_address: SocketAddr) -> Option<String> {
+        let (heard, prefix) = (self.heard.lock(), Liveness::public_key(api_address, ""));
+        let last = *heard.get(&Liveness::master_key(api_address))?;
+        let all = heard.range(prefix.clone()..).map_while(|(key, at)| Some((*at, key.strip_prefix(&prefix)?)));
+        let (at, address) = all.max()?;
+        (ms_since(at, last) < MASTER_SILENCE_MAX_MS).then(|| address.into())
     }
 
     /// A new leader gives every node a full window.
@@ -209,5 +225,20 @@ mod tests {
         liveness.beat_at("gone", now);
         liveness.forget_at(later);
         assert_eq!(liveness.heard.lock().len(), 1);
+    }
+
+    #[test]
+    fn a_public_address_lasts_until_its_master_reports_another_or_none() {
+        let (liveness, start) = after(0);
+        let master = SocketAddr::from(([10, 0, 0, 1], 6_443));
+        let report = |seconds, public: Option<&str>| {
+            let keys = public.map(|public| Liveness::public_key(master, public)).into_iter();
+            let at = start + Duration::from_secs(seconds);
+            liveness.reported(keys.chain([Liveness::master_key(master)]).map(|key| (key, at)).collect());
+            liveness.public_address(master)
+        };
+        assert_eq!(report(0, Some("b.example:6443")).as_deref(), Some("b.example:6443"));
+        assert_eq!(report(1, Some("a.example:6443")).as_deref(), Some("a.example:6443"));
+        assert_eq!(report(5, None), None);
     }
 }

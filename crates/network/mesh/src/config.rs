@@ -36,6 +36,9 @@ pub struct Masters {
     pub configured: Vec<String>,
     /// One for each master.
     pub own: Vec<String>,
+    /// Their public addresses, if this worker is at another site.
+    #[serde(default)]
+    pub public: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -62,8 +65,9 @@ impl Config {
     /// The connections to keep, each as an address and a number. An address that is no master's own can be that of a load
     /// balancer. It gets a connection for each master, because two workers need a relay in common.
     pub fn relay_connections(&self) -> BTreeSet<(String, usize)> {
-        let Masters { configured, own } = &self.masters;
-        let mut all = BTreeSet::from_iter(self.relays.iter().chain(configured).chain(own).map(|one| (one.clone(), 0)));
+        let Masters { configured, own, public } = &self.masters;
+        let addresses = self.relays.iter().chain(configured).chain(own).chain(public);
+        let mut all = BTreeSet::from_iter(addresses.map(|one| (one.clone(), 0)));
         for shared in configured.iter().filter(|address| !own.contains(address)) {
             all.extend((1..own.len()).map(|number| (shared.clone(), number)));
         }
@@ -82,9 +86,10 @@ mod tests {
 
     #[test]
     fn a_shared_address_gets_a_connection_for_each_master() {
-        let masters = Masters { configured: vec!["lb".into(), "a".into()], own: vec!["a".into(), "b".into()] };
+        let (configured, own) = (vec!["lb".into(), "a".into()], vec!["a".into(), "b".into()]);
+        let masters = Masters { configured, own, public: vec!["p".into()] };
         let config = Config { relays: vec!["w".into()], masters, ..Config::default() };
         let addresses = Vec::from_iter(config.relay_connections().into_iter().map(|(address, _)| address));
-        assert_eq!(addresses, ["a", "b", "lb", "lb", "w"]);
+        assert_eq!(addresses, ["a", "b", "lb", "lb", "p", "w"]);
     }
 }

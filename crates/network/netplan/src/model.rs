@@ -162,6 +162,9 @@ pub struct Service {
     /// See `objects::compose::PREFER_READY`.
     #[serde(skip_serializing_if = "is_default")]
     pub prefers_ready: bool,
+    /// See `project::PUBLIC_MASTERS_ANNOTATION`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub public_masters: Vec<String>,
 }
 
 /// The part of a Service that concerns traffic from outside the cluster.

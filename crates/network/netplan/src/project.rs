@@ -22,6 +22,10 @@ pub const INGRESS_GATEWAY: &str = "balsa.dev/ingress";
 pub const PROXY_GUESTS_ANNOTATION: &str = "balsa.dev/allow-proxy-from";
 /// On a LoadBalancer Service: its message lists the nodes' addresses that serve it, but that its status does not publish.
 pub const UNLISTED_CONDITION: &str = "balsa.dev/AlsoServed";
+/// On the Service `kubernetes`: the public addresses of the live masters, as `HOST:PORT` with commas between them.
+pub const PUBLIC_MASTERS_ANNOTATION: &str = "balsa.dev/public-addresses";
+/// More than a cluster has masters.
+const PUBLIC_MASTERS_MAX: usize = 16;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a str>) -> Vec<T> {
@@ -106,7 +110,16 @@ pub fn service(object: &Value) -> model::Service {
         proxy_guests: object.annotation(PROXY_GUESTS_ANNOTATION).unwrap_or("").into(),
         all_ports: object.annotation(objects::compose::ALL_PORTS) == Some("true"),
         prefers_ready: object.annotation(objects::compose::PREFER_READY) == Some("true"),
+        public_masters: public_masters(object),
     }
+}
+
+fn public_masters(object: &Value) -> Vec<String> {
+    if (Service::of(object).namespace(), Service::of(object).name()) != network::API_SERVICE {
+        return Vec::new();
+    }
+    let listed = object.annotation(PUBLIC_MASTERS_ANNOTATION).unwrap_or("").split_terminator(',');
+    listed.take(PUBLIC_MASTERS_MAX).map(String::from).collect()
 }
 
 /// `None` for a slice that belongs to no Service.

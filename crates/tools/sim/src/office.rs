@@ -85,6 +85,7 @@ impl Office {
             hub: self.hub,
             ca: "CA".into(),
             api_address: None,
+            public_address: None,
         }
         .tasks();
         tokio::select! {

@@ -2,12 +2,13 @@
 //! endpoints of the live masters, and the IngressClass `balsa`.
 
 use crate::{Context, Definition, Plan};
+use netplan::project::PUBLIC_MASTERS_ANNOTATION;
 use objects::kinds::{ingress_class, service};
 use objects::network::{self, API_SERVICE, DNS_SERVICE, Settings};
-use objects::views::Endpoints;
+use objects::views::{Endpoints, Service};
 use objects::{Key, Value, json, registry};
 use state::{Event, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -43,6 +44,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let api_labels = json!({"component": "apiserver", "provider": "kubernetes"});
     let https = json!([{"name": "https", "port": 443, "targetPort": 6443}]);
     ensure_service(API_SERVICE, settings.api_address(), (api_labels, https), view, &mut plan);
+    if plan.actions.is_empty() && context.facts.masters.is_some() {
+        publish_public_addresses(&context.facts.public_addresses, view, &mut plan);
+    }
     let dns = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53}]);
     ensure_service(DNS_SERVICE, settings.dns_address(), (json!({"k8s-app": "kube-dns"}), dns), view, &mut plan);
     if view.get(&Key::new(registry::INGRESS_CLASS, "", ingress_class::BUILT_IN)).is_none() {
@@ -64,6 +68,18 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     plan.wake_after(POLL_MS);
     plan
+}
+
+fn publish_public_addresses(addresses: &BTreeSet<String>, view: &View, plan: &mut Plan) {
+    let Some(stored) = view.get(&Key::new(registry::SERVICE, API_SERVICE.0, API_SERVICE.1)) else { return };
+    let mut service = stored.value();
+    let annotations = Service::edit(&mut service).metadata().annotations();
+    if addresses.is_empty() {
+        annotations.remove_key(PUBLIC_MASTERS_ANNOTATION);
+    } else {
+        annotations.insert(PUBLIC_MASTERS_ANNOTATION, Vec::from_iter(addresses.iter().map(String::as_str)).join(","));
+    }
+    plan.put(registry::SERVICE, Some(stored), service);
 }
 
 fn ensure_service(

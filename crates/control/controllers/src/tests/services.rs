@@ -153,6 +153,18 @@ fn the_api_service_leads_to_the_live_masters() {
 }
 
 #[test]
+fn the_api_service_gives_workers_the_public_addresses_of_the_live_masters() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.facts.masters = Some(vec![([192, 0, 2, 1], 6_443).into()]);
+    for addresses in [&["203.0.113.1:6443", "m2.example:16443"][..], &[]] {
+        cluster.facts.public_addresses = addresses.iter().map(ToString::to_string).collect();
+        cluster.poll();
+        let service = cluster.get(&Key::new(registry::SERVICE, "default", "kubernetes")).unwrap();
+        assert_eq!(netplan::project::service(&service).public_masters, addresses);
+    }
+}
+
+#[test]
 fn a_load_balancer_waits_for_a_free_address_of_the_pool() {
     let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.200"}));
     cluster.entry_node(1);

@@ -5,6 +5,7 @@
 
 use netplan::Cluster;
 use objects::network::API_SERVICE;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 pub(crate) fn learned(cluster: &Cluster) -> Vec<String> {
@@ -15,6 +16,24 @@ pub(crate) fn learned(cluster: &Cluster) -> Vec<String> {
             .extend(slice.endpoints.iter().map(|endpoint| SocketAddr::new(endpoint.address, port.port).to_string()));
     }
     addresses
+}
+
+/// The masters' public addresses, for a worker at another site. At the masters' site, a session to one would pass the router,
+/// and the node would appear to be behind NAT.
+pub(crate) fn public(cluster: &Cluster, configured: &[String], reached: &BTreeSet<SocketAddr>) -> Vec<String> {
+    let own = learned(cluster);
+    let is_private = |address: &String| address.parse().is_ok_and(|address: SocketAddr| mesh::is_private(address.ip()));
+    // After a reboot, only the address through which the worker has joined tells where it is.
+    let is_local = if reached.is_empty() {
+        configured.first().is_none_or(is_private)
+    } else {
+        reached.iter().any(|address| own.contains(&address.to_string()))
+    };
+    if is_local {
+        return Vec::new();
+    }
+    let service = cluster.services.get(&(API_SERVICE.0.into(), API_SERVICE.1.into()));
+    service.map(|service| service.public_masters.clone()).unwrap_or_default()
 }
 
 struct Candidate {
@@ -78,6 +97,7 @@ impl<'a> Candidates<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::json;
 
     #[test]
     fn the_address_that_worked_comes_first_and_those_that_did_not_connect_last() {
@@ -91,5 +111,22 @@ mod tests {
         assert_eq!(candidates.list(&[]).concat(), "abc");
         candidates.record_failure("a", true);
         assert_eq!(candidates.list(&[]).concat(), "bca");
+    }
+
+    #[test]
+    fn only_a_worker_at_another_site_tries_the_public_addresses() {
+        let (mut cluster, mut dirty) = (Cluster::default(), netplan::Dirty::default());
+        let endpoint = json!({"address": "10.0.0.1", "ready": true, "serving": true, "terminating": false});
+        let slice = json!({"service": "kubernetes", "ports": [{"port": 6443}], "endpoints": [endpoint]});
+        for (kind, entry) in [("service", json!({"public_masters": ["m2.example:6443"]})), ("endpointslice", slice)] {
+            cluster.set(&format!("{kind}/default/kubernetes"), Some(entry.to_string().as_bytes()), &mut dirty).unwrap();
+        }
+        let (own, outer) = ("10.0.0.1:6443", "203.0.113.1:6443");
+        for (joined, reached, is_remote) in
+            [(outer, &[outer][..], true), (outer, &[outer, own], false), (outer, &[], true), (own, &[], false)]
+        {
+            let found = public(&cluster, &[joined.into()], &reached.iter().map(|one| one.parse().unwrap()).collect());
+            assert_eq!(found.concat(), if is_remote { "m2.example:6443" } else { "" }, "{joined} {reached:?}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The one session with a master: any of them; the next one when it ends.
 
-use crate::connection::candidates::{Candidates, learned};
+use crate::connection::candidates::{Candidates, learned, public};
 use crate::connection::dial::{self, Dialed, OPEN_MAX};
 use crate::connection::inbox::Inbox;
 use crate::connection::source;
@@ -33,7 +33,9 @@ const WARN_AFTER: Duration = Duration::from_secs(4);
 async fn connect(shared: &Shared, candidates: &mut Candidates<'_>) -> Result<Dialed, tonic::Status> {
     let mut others = Vec::new();
     if shared.options.session_master.is_some() {
-        others = learned(&shared.network.feed.lock().cluster);
+        let reached = shared.network.reached.lock().addresses.clone();
+        let cluster = &shared.network.feed.lock().cluster;
+        others = [public(cluster, &shared.options.addresses, &reached), learned(cluster)].concat();
     }
     let (masters, addresses) = (shared.options.masters.clone(), candidates.list(&others));
     let dialing = async move { dial::first(&*masters, addresses).await };

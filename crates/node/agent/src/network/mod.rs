@@ -11,7 +11,7 @@ pub(crate) mod resolver;
 
 use crate::assigned::Pods;
 use crate::connection::Up;
-use crate::connection::candidates::learned;
+use crate::connection::candidates::{learned, public};
 use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
 use futures::future::OptionFuture;
@@ -246,12 +246,14 @@ pub(crate) async fn keep(state: &State) {
         let request = *requests.borrow_and_update();
         worlds.borrow_and_update();
         let pods = local_pods(state);
-        daemon.set_api(state.reached.lock().addresses.clone());
+        let reached = state.reached.lock().addresses.clone();
+        daemon.set_api(reached.clone());
         let (update, revision) = {
             let mut feed = state.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
             let (configured, own) = (state.options.addresses.clone(), learned(&feed.cluster));
-            daemon.set_masters(mesh::config::Masters { configured, own });
+            let public = public(&feed.cluster, &configured, &reached);
+            daemon.set_masters(mesh::config::Masters { configured, own, public });
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
         let (started, applied) = (Instant::now(), daemon.apply(update).await);
