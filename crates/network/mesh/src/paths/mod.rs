@@ -101,6 +101,8 @@ impl Chosen {
 enum Rank {
     Direct,
     Relayed,
+    /// Direct, but another direct path has just dropped WireGuard's packets.
+    Suspect,
     /// Direct, but only small packets are known to pass.
     Unmeasured,
     /// Of two paths with a fault, the one that had it longer ago is tried.
@@ -334,10 +336,12 @@ impl Paths {
             let rank = match (self.quality.fault(now, chosen.path), chosen.path) {
                 (Some((fault, seen)), _) => Rank::Faulty(fault, seen),
                 (None, Path::Relay(_)) => Rank::Relayed,
-                (None, Path::Direct(_)) if chosen.mtu.is_some() => Rank::Direct,
-                (None, Path::Direct(_)) => Rank::Unmeasured,
+                (None, Path::Direct(_)) if chosen.mtu.is_none() => Rank::Unmeasured,
+                (None, path) if self.quality.is_suspect(now, path) => Rank::Suspect,
+                (None, Path::Direct(_)) => Rank::Direct,
             };
-            (rank, if Some(chosen.path) == current { chosen.round_trip } else { chosen.round_trip * 2 + GAIN_MIN })
+            let delay = if Some(chosen.path) == current { chosen.round_trip } else { chosen.round_trip * 2 + GAIN_MIN };
+            (rank, self.quality.n_failures(chosen.path), delay)
         };
         let all = self.working.iter().map(|(path, health)| Chosen {
             path: *path,

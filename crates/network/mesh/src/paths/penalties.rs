@@ -48,6 +48,10 @@ impl Penalties {
         self.0.get(&path).filter(|penalty| now < penalty.until)
     }
 
+    pub(super) fn n_failures(&self, path: Path) -> u32 {
+        self.0.get(&path).map_or(0, |penalty| penalty.n_failures)
+    }
+
     /// The worst fault of a direct path.
     pub(super) fn of_direct_paths(&self, now: Duration) -> Option<PathFault> {
         let direct = self.0.keys().filter(|path| matches!(path, Path::Direct(_)));

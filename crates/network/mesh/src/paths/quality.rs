@@ -144,6 +144,16 @@ impl Quality {
         self.own_fault(now).max(self.peer_fault(now))
     }
 
+    /// A firewall that drops WireGuard on one direct path probably does so on the others, and each attempt costs traffic.
+    pub(super) fn is_suspect(&self, now: Duration, path: Path) -> bool {
+        matches!(path, Path::Direct(_)) && self.penalties.of_direct_paths(now) == Some(PathFault::DropsWireGuard)
+    }
+
+    /// How often a direct path has recently lost WireGuard's packets.
+    pub(super) fn n_failures(&self, path: Path) -> u32 {
+        if matches!(path, Path::Direct(_)) { self.penalties.n_failures(path) } else { 0 }
+    }
+
     /// Why a path is a last resort, and when that was last seen. The kernel's WireGuard replies to wherever a packet came
     /// from, so both nodes avoid the direct paths if one does.
     pub(super) fn fault(&self, now: Duration, path: Path) -> Option<(PathFault, Duration)> {

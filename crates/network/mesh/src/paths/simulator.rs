@@ -39,6 +39,8 @@ pub(super) struct Node {
     pub(super) has_traffic: bool,
     nat: Nat,
     public: SocketAddr,
+    /// Only without NAT.
+    pub(super) ipv6: Option<SocketAddr>,
     /// By destination: the translated source, and its last use.
     mappings: BTreeMap<SocketAddr, (SocketAddr, Duration)>,
 }
@@ -80,6 +82,7 @@ impl World {
             has_traffic: i == 0,
             nat: nats[i],
             public: ([192, 0, 2, i as u8], PORT).into(),
+            ipv6: None,
             mappings: BTreeMap::new(),
         });
         World {
@@ -133,7 +136,8 @@ impl World {
     }
 
     fn admits(&self, i: usize, from: SocketAddr, to: SocketAddr) -> bool {
-        if self.nodes[i].nat == Nat::None { to == self.nodes[i].public } else { self.source(i, from) == Some(to) }
+        let Node { nat, public, ipv6, .. } = self.nodes[i];
+        if nat == Nat::None { to == public || Some(to) == ipv6 } else { self.source(i, from) == Some(to) }
     }
 
     fn send(&mut self, i: usize, Outgoing { path, probe, mtu, receipt }: Outgoing) {
@@ -144,7 +148,8 @@ impl World {
             Path::Direct(_) if node.nat == Nat::BlocksUdp || mtu > Some(self.mtu) => return,
             Path::Direct(to) => {
                 let port = if node.nat == Nat::RandomPorts { self.rng.below(50_000) as u16 } else { PORT };
-                let (source, used) = node.mappings.entry(to).or_insert(((node.public.ip(), port).into(), self.now));
+                let own = node.ipv6.filter(|_| to.is_ipv6()).unwrap_or(node.public);
+                let (source, used) = node.mappings.entry(to).or_insert(((own.ip(), port).into(), self.now));
                 *used = self.now;
                 Path::Direct(*source)
             }
@@ -229,7 +234,7 @@ impl World {
                 if node.has_traffic {
                     node.paths.note_traffic(now);
                 }
-                local.candidates = vec![private, node.public];
+                local.candidates = [private, node.public].into_iter().chain(node.ipv6).collect();
                 for ping in node.paths.poll(now, &local, &[private]) {
                     self.send(i, ping);
                 }

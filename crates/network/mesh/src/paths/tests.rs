@@ -124,6 +124,28 @@ fn a_path_that_drops_wireguard_in_either_direction_gives_way_and_is_tried_ever_l
 }
 
 #[test]
+fn the_relay_comes_before_a_second_direct_path_that_may_drop_wireguard_too() {
+    for seed in 0..16 {
+        let mut world = World::new(seed, [Nat::None; 2]);
+        for (i, node) in (1..).zip(&mut world.nodes) {
+            node.backend.read_every = Some(Duration::from_secs(1));
+            node.ipv6 = Some(([0x2001, 0xdb8, 0, 0, 0, 0, 0, i], crate::PORT).into());
+        }
+        world.run(10.0);
+        world.nodes[0].backend.loss_percent = 100;
+        let mut tried = Vec::new();
+        for _ in 0..600 {
+            world.run(0.1);
+            tried.extend(world.nodes[0].paths.chosen().map(|chosen| chosen.path));
+        }
+        let is_direct = |path: &Path| matches!(path, Path::Direct(_));
+        // One attempt takes about 5 s.
+        assert!(!tried.windows(70).any(|tenths| tenths.iter().all(is_direct)), "seed {seed}: {tried:?}");
+        assert_eq!(BTreeSet::from_iter(tried.iter().filter(|path| is_direct(path))).len(), 2, "seed {seed}: {tried:?}");
+    }
+}
+
+#[test]
 fn a_path_that_loses_a_third_gives_way_whether_or_not_it_loses_probes() {
     for seed in 0..16 {
         let mut world = with_receipts(seed);
