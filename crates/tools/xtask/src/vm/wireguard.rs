@@ -12,8 +12,8 @@ fn on_worker(lab: &Lab, n: u8, script: &str) -> Result<String> {
     lab.machine.run(&format!("nsenter --net=$(echo /run/netns/*-worker-{n}) sh -ec \"{script}\""))
 }
 
-/// Waits until both workers use a path whose description starts with `via`, and sends full packets both ways.
-fn exchange(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
+/// Waits until both workers use a path whose description starts with `via`.
+fn wait_for_path(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
     wait(&format!("a path via {via}"), || {
         let status: Value = serde_json::from_str(&balsa(lab, "network status -o json")?)?;
         for (i, backend) in backends.into_iter().enumerate() {
@@ -22,7 +22,12 @@ fn exchange(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
             ensure!(node["backend"] == backend && has_path && path["handshakeAgeSeconds"].is_u64(), "{status}");
         }
         Ok(Some(()))
-    })?;
+    })
+}
+
+/// Sends full packets both ways, once the workers use such a path.
+fn exchange(lab: &Lab, backends: [&str; 2], via: &str) -> Result<()> {
+    wait_for_path(lab, backends, via)?;
     for (from, to) in [(1, 2), (2, 1)] {
         let node = wait("the Node", || balsa(lab, &format!("get node worker-{to} -o json")).map(Some))?;
         let node: Value = serde_json::from_str(&node)?;
@@ -48,11 +53,15 @@ fn while_blocked(lab: &Lab, family: &str, work: impl FnOnce() -> Result<()>) -> 
     on_worker(lab, 2, &format!("nft delete table {family} blocked")).map(drop)
 }
 
+fn tunnel_address(lab: &Lab, n: u8) -> Result<String> {
+    let node: Value = serde_json::from_str(&balsa(lab, &format!("get node worker-{n} -o json"))?)?;
+    let subnet = node["spec"]["podCIDR"].as_str().and_then(|text| text.split_once('/'));
+    Ok(subnet.context("the Node has no subnet")?.0.into())
+}
+
 /// worker-2 loses its device twice, and its clock is an hour earlier the second time. Only worker-2 has traffic.
 fn set_clock_back(lab: &Lab) -> Result<()> {
-    let node: Value = serde_json::from_str(&balsa(lab, "get node worker-1 -o json")?)?;
-    let subnet = node["spec"]["podCIDR"].as_str().and_then(|text| text.split_once('/'));
-    let (address, _) = subnet.context("the Node has no subnet")?;
+    let address = tunnel_address(lab, 1)?;
     for step in ["+1 hour", "-1 hour"] {
         lab.machine.run(&format!("date -s '{step}'"))?;
         on_worker(lab, 2, "ip link delete balsa-wg")?;
@@ -63,15 +72,21 @@ fn set_clock_back(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Drops the four types of WireGuard messages, and passes the probes.
+/// Drops the four types of WireGuard messages, and passes the probes. The direct path is tried at the start, and again after
+/// 15 and 30 s. Each attempt loses packets for about 4 s, so a minute of traffic is judged.
 fn drop_wireguard(lab: &Lab) -> Result<()> {
+    let address = tunnel_address(lab, 2)?;
     let rule = "iifname eth0 udp dport 51871 @th,64,32 { 0x01000000, 0x02000000, 0x03000000, 0x04000000 } drop";
     on_worker(
         lab,
         2,
         &format!("nft 'table inet signature {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}'"),
     )?;
-    exchange(lab, ["kernel"; 2], "master-1")
+    let printed = on_worker(lab, 1, &format!("busybox ping -c 60 -s 1372 {address} || true"))?;
+    let lost = Vec::from_iter((0..60).filter(|n| !printed.contains(&format!(" seq={n} "))));
+    eprintln!("of 60 pings behind the firewall, these were lost: {lost:?}");
+    ensure!(lost.len() <= 20, "{}", balsa(lab, "network status -o json")?);
+    wait_for_path(lab, ["kernel"; 2], "master-1")
 }
 
 fn mixed_on_one_link(lab: &Lab) -> Result<String> {
