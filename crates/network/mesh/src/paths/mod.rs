@@ -101,6 +101,8 @@ impl Chosen {
 enum Rank {
     Direct,
     Relayed,
+    /// No firewall can see into a relay, so its silence is more likely that of the session than a direct path's is.
+    SilentRelay(Duration),
     /// Direct, but another direct path has just dropped WireGuard's packets.
     Suspect,
     /// Direct, but only small packets are known to pass.
@@ -332,8 +334,10 @@ impl Paths {
             _ => !health.has_failed(now),
         });
         let current = self.chosen.map(|chosen| chosen.path);
+        let is_dropped = self.quality.direct_fault(now) == Some(PathFault::DropsWireGuard);
         let cost = |chosen: &Chosen| {
             let rank = match (self.quality.fault(now, chosen.path), chosen.path) {
+                (Some((_, seen)), Path::Relay(_)) if is_dropped => Rank::SilentRelay(seen),
                 (Some((fault, seen)), _) => Rank::Faulty(fault, seen),
                 (None, Path::Relay(_)) => Rank::Relayed,
                 (None, Path::Direct(_)) if chosen.mtu.is_none() => Rank::Unmeasured,

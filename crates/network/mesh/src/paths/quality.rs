@@ -33,6 +33,8 @@ pub(super) struct Quality {
     has_receipts: bool,
     /// The peer has restarted, so silence can mean that it lacks the session.
     may_lack_session: bool,
+    /// Nothing has arrived since a path was found silent.
+    was_silent: bool,
     pub(super) needs_new_session: bool,
     losses: BTreeMap<Path, Losses>,
     penalties: Penalties,
@@ -92,7 +94,7 @@ impl Quality {
             Outcome::Lossy if matches!(path, Path::Direct(_)) => PathFault::Lossy,
             // A relay drops packets to slow their senders down.
             Outcome::Delivered | Outcome::Lossy => {
-                (self.is_delivering, self.may_lack_session) = (Some(true), false);
+                (self.is_delivering, self.may_lack_session, self.was_silent) = (Some(true), false, false);
                 self.penalties.record_delivery(now, path);
                 return false;
             }
@@ -100,7 +102,9 @@ impl Quality {
         };
         self.delivery = Delivery::default();
         if fault == PathFault::DropsWireGuard {
-            (self.is_delivering, self.needs_new_session) = (Some(false), true);
+            // A direct path is suspected before the session, because a new session interrupts the peer's traffic too.
+            self.needs_new_session = self.may_lack_session || self.was_silent || matches!(path, Path::Relay(_));
+            (self.is_delivering, self.was_silent) = (Some(false), true);
             if std::mem::take(&mut self.may_lack_session) {
                 return false;
             }

@@ -68,6 +68,7 @@ pub(super) struct World {
     /// The loss of UDP, which leaves the relays alone.
     pub(super) direct_loss_percent: u64,
     pub(super) n_sent: usize,
+    pub(super) n_new_sessions: usize,
     pub(super) delivered: Vec<Packet>,
     delay_ms: u64,
     flying: Vec<Packet>,
@@ -96,6 +97,7 @@ impl World {
             loss_percent: 0,
             direct_loss_percent: 0,
             n_sent: 0,
+            n_new_sessions: 0,
             delivered: Vec::new(),
             flying: Vec::new(),
         }
@@ -194,6 +196,7 @@ impl World {
             }
         }
         if paths.take_stall() {
+            self.n_new_sessions += 1;
             self.nodes.iter_mut().for_each(|node| node.backend.lacks_session = false);
         }
         if bytes > 0 {

@@ -146,6 +146,20 @@ fn the_relay_comes_before_a_second_direct_path_that_may_drop_wireguard_too() {
 }
 
 #[test]
+fn a_silent_relay_gets_a_new_session_and_stays_before_a_path_that_drops_wireguard() {
+    for seed in 0..16 {
+        let mut world = with_receipts(seed);
+        world.failed_relay = Some(RelayId(1));
+        world.nodes[0].backend.loss_percent = 100;
+        assert!(within(&mut world, 12, false), "seed {seed}");
+        assert_eq!(world.n_new_sessions, 0, "seed {seed}");
+        world.nodes[0].backend.lacks_session = true;
+        assert_eq!(seconds_direct(&mut world, 9), 0, "seed {seed}");
+        assert!(world.n_new_sessions > 0, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_path_that_loses_a_third_gives_way_whether_or_not_it_loses_probes() {
     for seed in 0..16 {
         let mut world = with_receipts(seed);
