@@ -150,7 +150,7 @@ impl World {
             Path::Direct(_) if node.nat == Nat::BlocksUdp || mtu > Some(self.mtu) => return,
             Path::Direct(to) => {
                 let port = if node.nat == Nat::RandomPorts { self.rng.below(50_000) as u16 } else { PORT };
-                let own = node.ipv6.filter(|_| to.is_ipv6()).unwrap_or(node.public);
+                let own = if to.is_ipv6() { node.ipv6.unwrap_or(node.public) } else { node.public };
                 let (source, used) = node.mappings.entry(to).or_insert(((own.ip(), port).into(), self.now));
                 *used = self.now;
                 Path::Direct(*source)
