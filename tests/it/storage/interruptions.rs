@@ -277,6 +277,13 @@ impl Bench<'_> {
         }
     }
 
+    /// A start that the worker's exit interrupts fails, and the pod is `Running` while its container waits for a restart.
+    fn until_target_is_ready(&self) {
+        self.cluster.until_true("the target's container", || {
+            self.cluster.json(&["get", "pod", "target"])["status"]["containerStatuses"][0]["ready"] == true
+        });
+    }
+
     fn finish(&self, Case { operation, interruption, .. }: Case, trigger: &str) {
         let (cluster, source) = (self.cluster, source_of(operation));
         if !trigger.is_empty() {
@@ -292,7 +299,7 @@ impl Bench<'_> {
         }
         match operation {
             Operation::Provision | Operation::Publish => {
-                cluster.until_running("target");
+                self.until_target_is_ready();
                 cluster.shell("target", "grep ' /data ' /proc/mounts | grep -q loop && echo x > /data/file");
             }
             Operation::Restore | Operation::Clone | Operation::Snapshot => {
@@ -303,7 +310,7 @@ impl Bench<'_> {
                     });
                     self.create_target("16Mi", json!({"spec": {"dataSource": source}}));
                 }
-                cluster.until_running("target");
+                self.until_target_is_ready();
                 let counters = self.try_counters("target").unwrap();
                 assert!(is_consistent(&counters), "{counters:?}");
             }
