@@ -17,7 +17,8 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
 /// Only `cargo xtask soak` runs these. The first draw new seeds, so they can fail on unchanged code. The long tier has no
 /// time for the others.
 const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(oddity) & test(/^growth::all_fields/)) \
-    | (package(sim) & test(/^planted_faults/)) | (package(tests) & test(/^chaos::a_hostile_tenant/))";
+    | (package(sim) & test(/^planted_faults/)) \
+    | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
@@ -44,7 +45,6 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "ecosystem::"),
     ("tests", "failover::a_master_with_a_lost_disk"),
     ("tests", "faults::"),
-    ("tests", "grpc::the_go_example"),
     ("tests", "grpc::the_python_example"),
     ("tests", "hosts::"),
     ("tests", "images::deploy"),
@@ -112,7 +112,7 @@ pub(crate) fn clusters() -> Stage {
 pub(crate) fn long() -> Stage {
     Stage {
         name: "the long tier",
-        takes: "about 42 min",
+        takes: "about 47 min",
         profile: "long",
         filterset: Some(format!("({}) - ({SOAK})", all_long())),
     }
