@@ -234,7 +234,7 @@ pub(crate) fn base_images() -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// PATH with kubectl, and for the long tier with Go and rclone. Missing programs are installed into the cache.
+/// PATH with kubectl, and outside the gate with Go and rclone. Missing programs are installed into the cache.
 pub(crate) fn path_for_tests(is_long: bool) -> Result<OsString> {
     let mut directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     if std::env::var_os("KUBECTL").is_none() && !exists("kubectl") {
@@ -242,7 +242,7 @@ pub(crate) fn path_for_tests(is_long: bool) -> Result<OsString> {
         directories.push(installed.context("the tests need kubectl 1.30 or newer, in PATH or named by KUBECTL")?);
     }
     if is_long && !exists("go") {
-        directories.push(conda_programs(&["go"], &["go-nocgo"]).context("the long tier needs Go")?);
+        directories.push(conda_programs(&["go"], &["go-nocgo"]).context("the test of the Go example needs Go")?);
     }
     if is_long && !exists("rclone") {
         directories.push(conda_programs(&["rclone"], &["rclone"]).context("the long tier needs rclone 1.65 or newer")?);
