@@ -21,6 +21,7 @@ pub(super) const IN_FLIGHT_MAX: usize = 1024;
 /// the whole deadline: the next leader answers the retry.
 pub(crate) const TRY: Duration = Duration::from_millis(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const REPLACED: &str = "the leader was replaced before it responded";
 
 impl Inner {
     fn encode(&self, txn: Txn, route: Route) -> Command {
@@ -51,7 +52,13 @@ impl Inner {
     /// Makes one attempt within `left`. It keeps waiting for the same leader, at which a second entry would commit later.
     async fn attempt(&self, command: &Command, source: Source, mut left: Duration) -> Attempt {
         let leadership = self.leadership.borrow().clone();
-        let mut attempt = std::pin::pin!(self.propose_paced(command.clone(), source));
+        let mut attempt = std::pin::pin!(async {
+            tokio::select! {
+                biased;
+                attempt = self.propose_paced(command.clone(), source) => attempt,
+                () = self.replaced(&leadership), if source == Source::Request => Attempt::Unknown(REPLACED.into()),
+            }
+        });
         loop {
             if let Ok(attempt) = tokio::time::timeout(left.min(TRY), &mut attempt).await {
                 return attempt;
@@ -60,6 +67,25 @@ impl Inner {
             if left.is_zero() || *self.leadership.borrow() != leadership {
                 return Attempt::Unknown("the leader did not respond in time".into());
             }
+        }
+    }
+
+    /// Returns a moment after another master than that of `before` has become leader. One that has handed over responds
+    /// within that moment, and one whose host is dead never does.
+    async fn replaced(&self, before: &Leadership) {
+        let is_another =
+            |now: &Leadership| now.term > before.term && now.leader.is_some() && now.leader != before.leader;
+        drop(self.leadership.subscribe().wait_for(is_another).await);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+
+    /// Makes one attempt, which ends when its leader is replaced.
+    async fn read_index(&self, patience: Duration) -> Result<u64, String> {
+        let leadership = self.leadership.borrow().clone();
+        tokio::select! {
+            biased;
+            index = self.read_index_once(patience) => index,
+            () = self.replaced(&leadership) => Err(REPLACED.into()),
         }
     }
 
@@ -122,7 +148,7 @@ impl Proposer for Inner {
                 return Err(StoreError::Unavailable(why));
             }
             let patience = left.min(TRY);
-            match tokio::time::timeout(patience, self.read_index_once(patience)).await {
+            match tokio::time::timeout(patience, self.read_index(patience)).await {
                 Ok(Ok(index)) => {
                     needed = needed.min(index);
                     let mut applied = self.machine.applied();
