@@ -126,7 +126,7 @@ impl Forwarder {
 /// What the reply says of the `i`th proposal of its message.
 fn attempt(reply: &Result<PeerReply, TransportError>, i: usize) -> Attempt {
     match reply {
-        Err(TransportError::Unreachable(why)) => Attempt::NotAppended(why.clone()),
+        Err(TransportError::Unreachable(why) | TransportError::Refused(why)) => Attempt::NotAppended(why.clone()),
         Err(TransportError::Failed(why)) => Attempt::Unknown(why.clone()),
         Ok(PeerReply::Propose(answer)) => Attempt::answered(answer),
         Ok(PeerReply::ProposeBatch(reply)) => match reply.answers.get(i) {

@@ -104,7 +104,9 @@ impl Peer {
 
 pub(crate) fn rpc_error(error: TransportError) -> RPCError<TypeConfig> {
     match error {
-        TransportError::Unreachable(why) => RPCError::Unreachable(Unreachable::from_string(why)),
+        TransportError::Unreachable(why) | TransportError::Refused(why) => {
+            RPCError::Unreachable(Unreachable::from_string(why))
+        }
         TransportError::Failed(why) => RPCError::Network(NetworkError::from_string(why)),
     }
 }

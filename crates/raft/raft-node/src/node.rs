@@ -3,6 +3,7 @@
 mod attempt;
 pub(crate) mod backlog;
 mod beats;
+mod early_election;
 mod greetings;
 mod leadership;
 mod levels;
@@ -47,7 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use store::{Leadership, Store};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 
 /// What whoever asks is told while nobody leads.
@@ -164,6 +165,8 @@ struct Inner {
     beats: beats::Beats,
     /// When the leader that this master follows was last heard; openraft goes on naming one that died while no other is elected.
     heard: Mutex<tokio::time::Instant>,
+    /// Requests a check of whether the leader's process has exited.
+    leader_check: Arc<Notify>,
     log: Log,
     disk: Arc<HaltingDisk>,
     feature_level: u32,
@@ -280,6 +283,7 @@ impl Node {
             leadership: watch::Sender::new(Leadership::default()),
             beats: beats::Beats::default(),
             heard: Mutex::new(tokio::time::Instant::now()),
+            leader_check: Arc::default(),
             log: promises,
             disk: halting,
             feature_level: options.feature_level,
@@ -300,7 +304,9 @@ impl Node {
         let keep_off = tokio::spawn(stall::keep_off(Arc::downgrade(&inner)));
         let greet = tokio::spawn(greetings::keep(Arc::downgrade(&inner)));
         let pace = tokio::spawn(pacing::run(Arc::downgrade(&inner), inner.batcher.clone()));
-        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet, pace]);
+        let (check, silence_max) = (inner.leader_check.clone(), Duration::from_millis(2 * max));
+        let elect = tokio::spawn(early_election::keep(Arc::downgrade(&inner), check, inner.heartbeat, silence_max));
+        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet, pace, elect]);
         Ok(Node(inner))
     }
 

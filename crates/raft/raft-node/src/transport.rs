@@ -53,6 +53,9 @@ pub enum TransportError {
     /// Nothing was delivered.
     #[error("cannot reach the peer: {0}")]
     Unreachable(String),
+    /// Nothing was delivered, because the peer's host or a firewall has refused the connection.
+    #[error("cannot reach the peer: {0}")]
+    Refused(String),
     /// It may have been delivered.
     #[error("the call failed: {0}")]
     Failed(String),
@@ -288,7 +291,12 @@ fn from_status(status: &tonic::Status) -> TransportError {
     let text = format!("{}: {}", status.code(), status.message());
     // tonic reports a connection that could not be made as UNAVAILABLE with a transport source.
     let refused = std::error::Error::source(status).is_some_and(|source| source.is::<tonic::transport::Error>());
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    let kind = causes.find_map(|cause| cause.downcast_ref().map(std::io::Error::kind));
     match status.code() {
+        tonic::Code::Unavailable if kind == Some(std::io::ErrorKind::ConnectionRefused) => {
+            TransportError::Refused(text)
+        }
         tonic::Code::FailedPrecondition => TransportError::Unreachable(text),
         tonic::Code::Unavailable if refused && text.contains("tcp connect error") => TransportError::Unreachable(text),
         _ => TransportError::Failed(text),

@@ -169,7 +169,7 @@ impl Network {
         let host = match self.host(to) {
             // The process is down, or the whole machine, which refuses nothing.
             None if self.draw(500) => return sleep(KEEP_ALIVE).await,
-            None => return drop(replied.send(Err(TransportError::Unreachable("connection refused".into())))),
+            None => return drop(replied.send(Err(TransportError::Refused("connection refused".into())))),
             Some(host) => host,
         };
         let network = self.clone();

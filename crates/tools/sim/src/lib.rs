@@ -24,6 +24,8 @@ mod cluster;
 mod connection;
 mod desk;
 mod disk;
+#[cfg(test)]
+mod elections;
 mod guard;
 mod history;
 mod hollow;

@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     Stop,
     /// The leader hands over, and stays.
     HandOver,
-    /// Some masters no longer hear some others, one way or both, for a while.
+    /// Some masters no longer hear some others, one way or both, for a while. The cut drops or rejects.
     Cut,
     /// Loss and delay change.
     Weather,

@@ -13,7 +13,7 @@ use futures::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use protos::raft as pb;
 use raft_node::{Changes, Error, Lane, Node, PeerReply, PeerRequest, Transport, TransportError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Rng;
@@ -43,6 +43,8 @@ struct Inner {
     weather: Weather,
     /// (from, to), one way: how many cuts lie across it.
     cut: BTreeMap<(usize, usize), u32>,
+    /// The cut links whose firewall refuses calls instead of dropping them.
+    rejecting: BTreeSet<(usize, usize)>,
     /// (worker, master): how many cuts lie between them.
     away: BTreeMap<(usize, usize), u32>,
     /// By master; `None` while it is down.
@@ -90,7 +92,7 @@ impl Network {
     ) -> Arc<Network> {
         let hosts = vec![None; n_masters];
         let (cut, away, stalled) = Default::default();
-        let inner = Inner { rng, weather: Weather::default(), cut, away, hosts };
+        let inner = Inner { rng, weather: Weather::default(), cut, rejecting: BTreeSet::new(), away, hosts };
         Arc::new(Network { trace, twin, points, trip: Box::new(trip), stalled, inner: Mutex::new(inner) })
     }
 
@@ -121,7 +123,13 @@ impl Network {
         links.iter().for_each(|link| *cut.entry(*link).or_default() += 1);
     }
 
+    /// Makes these cut links refuse calls until they are mended.
+    pub(crate) fn reject(&self, links: &[(usize, usize)]) {
+        self.inner.lock().rejecting.extend(links);
+    }
+
     pub(crate) fn mend(&self, links: &[(usize, usize)]) {
+        self.inner.lock().rejecting.retain(|link| !links.contains(link));
         let cut = &mut self.inner.lock().cut;
         links.iter().for_each(|link| *cut.entry(*link).or_default() -= 1);
     }
@@ -234,7 +242,7 @@ impl Network {
         let reply = match self.host(to) {
             // The process is down, or the whole machine, which refuses nothing.
             None if self.draw(500) => return,
-            None => Err(TransportError::Unreachable("connection refused".into())),
+            None => Err(TransportError::Refused("connection refused".into())),
             Some(host) => tokio::select! {
                 biased;
                 () = host.ended() => return,
@@ -330,6 +338,10 @@ impl Transport for Link {
         patience: Duration,
     ) -> Result<PeerReply, TransportError> {
         let to: usize = addr.parse().map_err(|_| TransportError::Unreachable("no such address".into()))?;
+        if self.network.inner.lock().rejecting.contains(&(self.from, to)) {
+            sleep(Duration::from_millis(1)).await;
+            return Err(TransportError::Refused("a firewall has refused the connection".into()));
+        }
         let (answer, answered) = oneshot::channel();
         let subject = subject(&request);
         if !self.is_over() {

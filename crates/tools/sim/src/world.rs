@@ -259,8 +259,12 @@ fn inflict(
         Fault::HandOver => drop(repairs.spawn(hand_over(cluster.clone(), i))),
         Fault::Cut => {
             let links = links(cluster.n_masters(), rng);
-            cluster.trace.note(format_args!("{links:?} for {back_in:?}"));
+            let rejects = cluster.network.draw(333);
+            cluster.trace.note(format_args!("{links:?} for {back_in:?}, rejecting: {rejects}"));
             cluster.network.cut(&links);
+            if rejects {
+                cluster.network.reject(&links);
+            }
             let network = cluster.network.clone();
             repairs.spawn(async move {
                 sleep(back_in).await;

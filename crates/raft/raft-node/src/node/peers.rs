@@ -1,5 +1,6 @@
 //! What this master answers its peers: appends, votes, snapshots, forwarded proposals and reads.
 
+use super::early_election::CheckOnDrop;
 use super::pacing::Source;
 use super::proposals::DEADLINE;
 use super::{Attempt, Error, Failure, Inner, Node};
@@ -30,7 +31,9 @@ impl Node {
             let request = checking.check(request.to.clone()).and_then(|()| checking.append_request(request));
             std::future::ready(request.map_err(|error| *refused.lock() = Some(error)).ok())
         });
+        let check = CheckOnDrop(inner.leader_check.clone());
         let answer = move |request| {
+            let _owned_by_the_stream = &check;
             let inner = inner.clone();
             async move {
                 let reply = inner.raft.append_entries(request).await;
@@ -71,7 +74,11 @@ impl Node {
                 return Err(Error::Refused("a vote is in progress".into()));
             }
             PeerRequest::PreVote(request) => {
-                let reply = inner.raft.pre_vote(vote_request(request)).await.map_err(|error| fatal(&error))?;
+                let request = vote_request(request);
+                let mut reply = inner.raft.pre_vote(request.clone()).await.map_err(|error| fatal(&error))?;
+                if request.leadership_transfer && !reply.vote_granted {
+                    reply.vote_granted = inner.confirms_exit(&request, &reply).await;
+                }
                 PeerReply::Vote(vote_response(&reply))
             }
             PeerRequest::Snapshot { vote, meta, data, .. } => {
