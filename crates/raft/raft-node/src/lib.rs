@@ -21,6 +21,7 @@ mod network;
 mod node;
 mod options;
 mod pipe;
+mod progress;
 mod remains;
 mod rounds;
 mod runtime;

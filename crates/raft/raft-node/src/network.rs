@@ -24,8 +24,8 @@ use protos::raft as pb;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A snapshot is given up when it takes longer than a minute and a second for each so many bytes: to be sent, and to be
-/// installed. That a peer is gone, keep-alives tell before.
+/// A snapshot is given up after a minute without progress, and a second more for each so many bytes, which the peer needs
+/// to install it. The kernel notices earlier that a peer is gone.
 const SNAPSHOT_BYTES_PER_SECOND: usize = 1 << 20;
 
 /// For a connection and one small message.

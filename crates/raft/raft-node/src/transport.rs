@@ -1,10 +1,12 @@
 //! The port to the other masters, and its gRPC implementation.
 
+use crate::progress::Progress;
 use async_trait::async_trait;
 use futures::channel::mpsc::Receiver;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
 use prost::Message;
 use protos::raft as pb;
@@ -72,6 +74,7 @@ pub enum Lane {
 
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
+    /// For a snapshot, `timeout` counts from the last chunk that the connection has accepted.
     async fn call(
         &self,
         lane: Lane,
@@ -114,7 +117,7 @@ fn one_by_one<'a, T: Transport + ?Sized>(
 /// An append may take longer than the heartbeat interval: a few entries and an fsync.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// And as long again as its bytes take on a slow link: given up in the midst, they would be sent anew, for ever.
-const APPEND_BYTES_PER_SECOND: u64 = 1 << 20;
+const APPEND_BYTES_PER_SECOND: u64 = 128 << 10;
 
 /// How long the answer to an append of so many bytes is waited for.
 pub(crate) fn append_timeout(n_bytes: usize) -> Duration {
@@ -137,10 +140,38 @@ pub struct TonicTransport {
 
 /// Of the TCP connection, and of the TLS handshake over it: a peer may die in the midst.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The kernel closes a connection whose bytes stay unacknowledged for this long. A snapshot has more to lose.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
+const SNAPSHOT_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(15);
 /// Bytes of one snapshot chunk.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Larger than a full append (4 MiB of entries plus one oversized entry).
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// On a slow link, a ping would wait behind the entries or the snapshot. So the kernel supervises those lanes.
+fn connect_lazily(endpoint: Endpoint, lane: Lane) -> Channel {
+    let unacknowledged_max = match lane {
+        Lane::Replication => UNACKNOWLEDGED_MAX,
+        Lane::Snapshot => SNAPSHOT_UNACKNOWLEDGED_MAX,
+        Lane::Heartbeat | Lane::Client => {
+            return endpoint
+                .tcp_nodelay(true)
+                .connect_timeout(CONNECT_TIMEOUT)
+                .http2_keep_alive_interval(Duration::from_secs(1))
+                .keep_alive_timeout(Duration::from_secs(2))
+                .keep_alive_while_idle(true)
+                .connect_lazy();
+        }
+    };
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_keepalive(Some(Duration::from_secs(1)));
+    connector.set_keepalive_interval(Some(Duration::from_secs(1)));
+    connector.set_tcp_user_timeout(Some(unacknowledged_max));
+    endpoint.connect_with_connector_lazy(connector)
+}
 
 impl TonicTransport {
     /// `tls` is asked for each lane's connection, also when that is made anew: so rotated certificates are used. Heartbeats
@@ -176,16 +207,11 @@ impl TonicTransport {
                 .ok_or_else(|| TransportError::Unreachable("this master has no readable certificate".into()))?;
             let endpoint = Endpoint::from_shared(format!("https://{addr}"))
                 .and_then(|endpoint| endpoint.tls_config(tls.timeout(CONNECT_TIMEOUT)))
-                .map_err(unreachable)?
-                .tcp_nodelay(true)
-                .connect_timeout(CONNECT_TIMEOUT)
-                .http2_keep_alive_interval(Duration::from_secs(1))
-                .keep_alive_timeout(Duration::from_secs(2))
-                .keep_alive_while_idle(true);
+                .map_err(unreachable)?;
             // What serves a connection runs where it is made. The lanes of consensus do not wait behind the API's work.
             let runtime = if lane == Lane::Client { &self.api } else { &self.consensus };
             let _entered = runtime.enter();
-            channels.insert(key.clone(), endpoint.connect_lazy());
+            channels.insert(key.clone(), connect_lazily(endpoint, lane));
         }
         let client = RaftClient::new(channels[&key].clone());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
@@ -214,6 +240,7 @@ impl Transport for TonicTransport {
     ) -> Result<PeerReply, TransportError> {
         let mut client = self.client(addr, lane)?;
         let greets = matches!(request, PeerRequest::Greet(_));
+        let progress = Progress::start();
         let call = async {
             Ok::<PeerReply, tonic::Status>(match request {
                 PeerRequest::Append(request) => PeerReply::Append(client.append(request).await?.into_inner()),
@@ -222,7 +249,9 @@ impl Transport for TonicTransport {
                 PeerRequest::Snapshot { to, vote, meta, data } => {
                     let n_chunks = data.len().div_ceil(CHUNK_BYTES).max(1);
                     let (mut head, mut data) = (Some((to, vote, meta)), data);
+                    let progress = progress.clone();
                     let chunks = futures::stream::iter(0..n_chunks).map(move |_| {
+                        progress.advance();
                         let piece = data.split_to(data.len().min(CHUNK_BYTES));
                         // The first chunk tells what the snapshot is of.
                         let (to, vote, meta) = match head.take() {
@@ -251,10 +280,10 @@ impl Transport for TonicTransport {
                 }),
             })
         };
-        let reply = match tokio::time::timeout(timeout, call).await {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(status)) => Err(self.failed(&status)),
-            Err(_) => Err(TransportError::Failed(format!("no response within {} ms", timeout.as_millis()))),
+        let reply = match progress.within(timeout, call).await {
+            Some(Ok(reply)) => Ok(reply),
+            Some(Err(status)) => Err(self.failed(&status)),
+            None => Err(TransportError::Failed(format!("no response within {} ms", timeout.as_millis()))),
         };
         if greets && reply.is_err() {
             // What is on its way there goes on; who comes next has a new connection.
