@@ -10,6 +10,7 @@ mod cluster_service;
 mod credentials;
 mod fitness;
 pub mod images;
+mod joining_id;
 mod level_hold;
 mod manifests;
 mod metrics;

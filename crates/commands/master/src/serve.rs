@@ -243,7 +243,7 @@ struct Start {
 
 impl Start {
     async fn of(config: &MasterConfig, dir: &DataDir) -> Result<Start> {
-        let identity = service::waiting_for_peers(JOINING_STATUS, identity(config, dir)).await?;
+        let mut identity = service::waiting_for_peers(JOINING_STATUS, identity(config, dir)).await?;
         let given_up = recover::given_up(dir, &identity, &config.key_file())?;
         let ca = dir.ca()?;
         let raft_dir = dir.path(&identity.raft_dir());
@@ -275,6 +275,9 @@ impl Start {
                 identity.node_id,
                 dir.0.display()
             )));
+        }
+        if joining.is_some() {
+            identity = crate::joining_id::renew_if_empty(dir, identity, &*disk)?;
         }
         Ok(Start { identity, ca, raft_dir, disk, given_up, bootstrap, joining })
     }

@@ -172,7 +172,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-pub(crate) const VOTE: &[u8] = b"Mvote";
+pub const VOTE: &[u8] = b"Mvote";
 pub(crate) const PURGED: &[u8] = b"Mpurged";
 pub(crate) const COMMITTED: &[u8] = b"Mcommitted";
 /// Why this master must not start any more.

@@ -36,7 +36,7 @@ mod writer;
 
 pub use changes::{Changes, Joiner, Refusal, end_changes};
 pub use codec::{outcome_from_bytes, txn_to_bytes};
-pub use disk::{Batch, Disk, DiskError, MemoryDisk, Origin, REMEDY, ROWS_START, Row, SINGLES_START};
+pub use disk::{Batch, Disk, DiskError, MemoryDisk, Origin, REMEDY, ROWS_START, Row, SINGLES_START, VOTE};
 pub use found::Founding;
 pub use node::{Error, Failure, MemberStatus, NO_LEADER, Node, Standing, Status, margin};
 pub use options::{Checkpoints, Options, Profile};

@@ -21,7 +21,7 @@ impl Inner {
     }
 
     /// A heartbeat names the last entry that this master has acknowledged, so a conflict proves that it was lost. A
-    /// master that is still joining has promised nothing, and may start again with an empty disk.
+    /// master that is still joining takes a new ID if its disk is empty, and is not marked.
     pub(super) fn heartbeat_conflicted(self: &Arc<Self>, acknowledged: Option<LogId>) {
         if let Some(entry) = acknowledged
             && self.told_level().is_some()
