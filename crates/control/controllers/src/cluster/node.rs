@@ -186,7 +186,9 @@ fn set_taints(node: &mut Value, ready: &str, now: Timestamp) {
 /// marked is unmarked once the node is back; its worker need not have noticed.
 fn mark_pods(pods: &[&Arc<Record>], node_is_ready: bool, context: &Context, plan: &mut Plan) {
     let may_matter = |pod: &Record| if node_is_ready { may_be_marked(pod) } else { pod.header.ready };
-    for record in pods.iter().filter(|pod| is_active(pod) && may_matter(pod)) {
+    let is_finished = |pod: &Record| matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"));
+    // A terminating pod that is ready still serves as its Service's last resort.
+    for record in pods.iter().filter(|pod| !is_finished(pod) && may_matter(pod)) {
         let mut pod = record.value();
         let ready = pod.items("status.conditions").iter().find(|c| c.text("type") == "Ready");
         let marked = ready.is_some_and(|ready| ready.text("reason") == MARK);

@@ -472,3 +472,14 @@ fn a_node_with_a_longer_timeout_keeps_its_pods_until_then() {
     assert!(cluster.is_leaving("on-a"));
     assert!(["3s", "6m", "soon", ""].iter().all(|text| objects::kinds::node::timeout_ms(text).is_err()));
 }
+
+#[test]
+fn a_terminating_pod_stops_being_ready_with_its_node() {
+    let mut cluster = Cluster::with_pods(&["a"], json!(null));
+    cluster.delete(&Key::new(registry::POD, "default", "on-a"), "");
+    assert_eq!(cluster.settle().ready("on-a"), "True");
+    cluster.silence("a");
+    assert_eq!(cluster.later(4_100).ready("on-a"), "False");
+    cluster.heard_again("a");
+    assert_eq!(cluster.ready("on-a"), "True");
+}
