@@ -6,6 +6,7 @@
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{Summary, condition};
+use objects::views::Pod;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
 use state::{Event, View};
 use std::sync::Arc;
@@ -224,13 +225,20 @@ fn may_stay_ms(pod: &Value, taint: &Value) -> Option<i64> {
     matching.iter().filter_map(|t| t.at("tolerationSeconds").as_i64()).map(|s| s.max(0).saturating_mul(1000)).min()
 }
 
-/// When a pod must leave because of a taint.
+/// When a pod came to its node. A time in the future is that of a wrong clock.
+fn arrived_at(pod: Pod, now: Timestamp) -> Option<Timestamp> {
+    let scheduled = pod.status().conditions().find("PodScheduled").last_transition_time();
+    let created = pod.metadata().creation_timestamp();
+    [scheduled, created].into_iter().flatten().filter(|at| *at <= now).max()
+}
+
+/// When a pod must leave because of a taint. Its toleration counts from when both were on the node.
 fn leaves_at(pod: &Value, taint: &Value, now: Timestamp) -> Option<Timestamp> {
     let added = Timestamp::parse(taint.text("timeAdded")).unwrap_or(now);
     match may_stay_ms(pod, taint)? {
         0 => Some(added),
-        // `timeAdded` has whole seconds: up to one of them may not have passed yet.
-        ms => Some(added.plus_ms(ms + 999)),
+        // The times have whole seconds: up to one of them may not have passed yet.
+        ms => Some(arrived_at(Pod::of(pod), now).map_or(added, |arrived| arrived.max(added)).plus_ms(ms + 999)),
     }
 }
 

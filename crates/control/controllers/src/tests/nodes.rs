@@ -483,3 +483,20 @@ fn a_terminating_pod_stops_being_ready_with_its_node() {
     cluster.heard_again("a");
     assert_eq!(cluster.ready("on-a"), "True");
 }
+
+#[test]
+fn a_pod_gets_its_seconds_under_an_older_taint() {
+    let mut cluster = Cluster::with_pods(&["a"], json!([{"operator": "Exists"}]));
+    cluster.taint("a", json!({"key": "lent", "effect": "NoExecute"}));
+    let tolerations = json!([{"key": "lent", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 15}]);
+    let waiting = cluster.pod("bound", json!({"spec": {"tolerations": tolerations}}));
+    let now = cluster.jump(60_000).now.rfc3339();
+    cluster.pod("created", json!({"spec": {"nodeName": "a", "tolerations": tolerations}}));
+    cluster.change(&waiting, |pod| {
+        pod.set("spec.nodeName", "a");
+        api::set_condition(pod, json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now}));
+    });
+    let leaving = |cluster: &mut Cluster| ["bound", "created"].map(|pod| cluster.is_leaving(pod));
+    assert_eq!(leaving(cluster.later(14_900)), [false; 2]);
+    assert_eq!(leaving(cluster.later(1_200)), [true; 2]);
+}
