@@ -143,6 +143,11 @@ impl Cluster {
         slices.take_while(move |((owner, _), _)| owner == service).map(|(_, slice)| slice)
     }
 
+    /// Every endpoint, with its Service.
+    pub(crate) fn all_endpoints(&self) -> impl Iterator<Item = (&Name, &Endpoint)> {
+        self.slices.iter().flat_map(|((service, _), slice)| slice.endpoints.iter().map(move |one| (service, one)))
+    }
+
     /// The endpoints behind a Service port, each with its target port.
     pub fn endpoints<'a>(&'a self, service: &'a Name, port: &'a Port) -> impl Iterator<Item = (&'a Endpoint, u16)> {
         let is_healthy = |endpoint: &Endpoint| endpoint.serving && !endpoint.terminating;

@@ -26,6 +26,7 @@ pub mod routes;
 mod rules;
 pub mod service_budget;
 mod shards;
+pub mod suspicion;
 #[cfg(test)]
 mod tests;
 mod upstream;

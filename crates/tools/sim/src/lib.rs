@@ -39,6 +39,8 @@ pub mod points;
 #[cfg(test)]
 mod rounds;
 mod services;
+#[cfg(test)]
+mod suspicion;
 mod tenants;
 mod trace;
 mod twin;
