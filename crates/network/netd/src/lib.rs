@@ -256,6 +256,7 @@ impl Daemon {
             api: self.api.clone(),
             ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,
+            suspects: Default::default(),
         };
         Update(self.planner.update(cluster, &local, dirty))
     }

@@ -6,6 +6,7 @@ use crate::nft::{Item, Items};
 use crate::routes::Routes;
 use crate::rules::{self, Context};
 use crate::service_budget::{NAMESPACE_COST_MAX, ServiceBudget};
+use crate::suspicion::Suspects;
 use crate::{Change, Changes, Cluster, Dirty, dns};
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub struct Local {
     pub ingress_ports: BTreeMap<u16, u16>,
     /// The pods that have a network of their own here, by namespace and uid.
     pub pods: BTreeMap<Name, LocalPod>,
+    /// New connections avoid these addresses.
+    pub suspects: Suspects,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -114,6 +117,8 @@ impl Contribution {
 pub struct Planner {
     /// The inputs of the last update that `Dirty` does not cover.
     seen: Option<(Local, Node)>,
+    /// They are not in `seen`, because a change of them concerns only some Services.
+    suspects: Suspects,
     rules: Derived<Owner, Item, CompactString>,
     udp: Derived<Owner, Frontend, BTreeSet<SocketAddr>>,
     records: Derived<Owner, dns::Key, Vec<dns::Record>>,
@@ -143,12 +148,14 @@ impl Planner {
     pub fn update(&mut self, cluster: &Cluster, local: &Local, dirty: Dirty) -> Diff {
         let node = cluster.nodes.get(local.node.as_str()).cloned().unwrap_or_default();
         let context = Context { cluster, local, node: &node };
-        let seen = self.seen.replace((local.clone(), node.clone()));
+        let without_suspects = Local { suspects: Suspects::default(), ..local.clone() };
+        let seen = self.seen.take();
         let everything =
             dirty.everything || seen.as_ref().is_none_or(|(before, own)| before.node != local.node || *own != node);
         let mut released = seen.as_ref().map(|(before, _)| left(before, local)).unwrap_or_default();
         let api_changed = seen.as_ref().is_some_and(|(before, _)| before.api != local.api);
-        let local_changed = everything || seen.is_none_or(|(before, _)| before != *local);
+        let local_changed = everything || seen.is_none_or(|(before, _)| before != without_suspects);
+        self.seen = Some((without_suspects, node.clone()));
         if local_changed || dirty.nodes {
             self.contribute(Owner::Base, |out| {
                 rules::base::plan(context, out);
@@ -183,29 +190,8 @@ impl Planner {
             both.into_iter().flatten().reduce(|one, other| &one | &other)
         };
         let moves_destinations = local_changed || dirty.nodes || dirty.isolation || !services.is_empty();
-        for name in services {
-            let is_covered = self.budget.covers(&name);
-            self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
-                let Some(service) = cluster.services.get(&name) else { return };
-                if !is_covered {
-                    return out.problems.push(format!(
-                        "Service {}/{} is not served: the Services of its namespace have more than {NAMESPACE_COST_MAX} \
-                         combinations of ports, addresses and endpoints",
-                        name.0, name.1
-                    ));
-                }
-                let planned = contain::run(Unit::Network, || {
-                    rules::service::plan(context, &name, service, out);
-                    if out.problems.is_empty() {
-                        dns::plan_service(cluster, &name, service, &mut out.records);
-                    }
-                });
-                if let Err(panic) = planned {
-                    let problems = vec![format!("Service {}/{} is not served: {panic}", name.0, name.1)];
-                    *out = Contribution { problems, ..Contribution::default() };
-                }
-            });
-        }
+        services.extend(self.steered_services(cluster, &local.suspects));
+        services.into_iter().for_each(|name| self.plan_service(context, name));
         let routes = match stale {
             Some(stale) => Some(self.routes.updated(cluster, &stale)),
             None if moves_destinations && self.routes.lead_outside() => Some(Routes::clone(&self.routes)),
@@ -233,6 +219,41 @@ impl Planner {
             routes,
             problems: std::mem::take(&mut self.problems),
         }
+    }
+
+    /// Records the suspects, and returns the Services with an endpoint that has become one or has stopped being one.
+    fn steered_services(&mut self, cluster: &Cluster, suspects: &Suspects) -> BTreeSet<Name> {
+        if self.suspects == *suspects {
+            return BTreeSet::new();
+        }
+        let before = std::mem::replace(&mut self.suspects, suspects.clone());
+        let has_changed = |address: IpAddr| before.contains(address) != suspects.contains(address);
+        let changed = cluster.all_endpoints().filter(|(_, endpoint)| has_changed(endpoint.address));
+        changed.map(|(service, _)| service.clone()).collect()
+    }
+
+    fn plan_service(&mut self, context: Context, name: Name) {
+        let (cluster, is_covered) = (context.cluster, self.budget.covers(&name));
+        self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
+            let Some(service) = cluster.services.get(&name) else { return };
+            if !is_covered {
+                return out.problems.push(format!(
+                    "Service {}/{} is not served: the Services of its namespace have more than {NAMESPACE_COST_MAX} \
+                     combinations of ports, addresses and endpoints",
+                    name.0, name.1
+                ));
+            }
+            let planned = contain::run(Unit::Network, || {
+                rules::service::plan(context, &name, service, out);
+                if out.problems.is_empty() {
+                    dns::plan_service(cluster, &name, service, &mut out.records);
+                }
+            });
+            if let Err(panic) = planned {
+                let problems = vec![format!("Service {}/{} is not served: {panic}", name.0, name.1)];
+                *out = Contribution { problems, ..Contribution::default() };
+            }
+        });
     }
 
     fn contribute(&mut self, owner: Owner, plan: impl FnOnce(&mut Contribution)) {

@@ -8,6 +8,7 @@ mod kernel;
 mod policies;
 mod routes;
 mod services;
+mod steering;
 
 use crate::{Cluster, Diff, Dirty, Local, Planner, project};
 use objects::{Value, json};

@@ -14,6 +14,7 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
         tunnel_guard(context, family, &mut out.items);
         if context.has(family) {
             sets(family, &mut out.items);
+            super::usage::plan(context, family, &mut out.items);
             nat(context, family, &mut out.items);
             filter(context, family, &mut out.items);
             super::proxy_peer::plan(context, family, &mut out.items);
@@ -81,6 +82,7 @@ fn nat(context: Context, family: Family, items: &mut Items) {
     let (pods, masquerade) = (of_family(&settings.pod_cidrs, family), super::encryption::masquerade(context));
     let mut lines = vec![
         "type nat hook postrouting priority 100".into(),
+        format!("ct mark & {SERVICE_MARK} != 0 jump {}", super::usage::CHAIN),
         format!("meta mark & {MASQUERADE} != 0 meta mark set meta mark ^ {MASQUERADE} {masquerade}"),
         format!("ct status dnat {f} saddr . {f} daddr @hairpin masquerade fully-random"),
         format!("ct status dnat {f} saddr {loopback} oifname \"{BRIDGE}\" masquerade fully-random"),

@@ -1,5 +1,6 @@
 //! The nftables rules of a worker, by owner: the base chains, each Service, and the local pods.
 
+mod affinity;
 pub(crate) mod api;
 pub(crate) mod base;
 mod encryption;
@@ -7,6 +8,7 @@ pub(crate) mod policy;
 pub(crate) mod proxy_peer;
 mod ranges;
 pub(crate) mod service;
+mod usage;
 
 use crate::model::Node;
 use crate::nft::Family;

@@ -32,6 +32,8 @@ pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
         lines.push(format!("{f} dscp {DSCP} {f} daddr {pods} {f} dscp set 0"));
         lines.push(format!("meta mark {PROXY_MARK} ct state new {f} daddr {pods} {f} dscp set {DSCP}"));
     }
+    // Every packet counts, because the proxy keeps its connections open.
+    lines.push(format!("meta mark & {PROXY_MARK} != 0 jump {}", super::usage::CHAIN));
     items.chain(f, "mark_proxy", &lines);
 }
 

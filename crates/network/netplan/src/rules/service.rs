@@ -5,9 +5,10 @@
 //!
 //! Rules: kubernetes.io/docs/reference/networking/virtual-ips.
 
+use super::affinity::Affinity;
 use super::{Context, MASQUERADE, mark_connection, of_family, outside, ranges};
 use crate::model::{Endpoint, External, Name, Port, Preference, Protocol, Service};
-use crate::nft::{Family, digest_name};
+use crate::nft::Family;
 use crate::planner::Contribution;
 use crate::{Frontend, HealthCheck};
 use std::collections::BTreeSet;
@@ -32,6 +33,8 @@ struct Balanced<'a> {
     family: Family,
     /// The targets of the traffic policy `Cluster`.
     cluster: Vec<SocketAddr>,
+    /// The targets that `cluster` would also have without a suspicion. `None` if no endpoint is on a suspected node.
+    avoided: Option<Vec<SocketAddr>>,
     /// The targets of the traffic policy `Local`.
     local: Vec<SocketAddr>,
 }
@@ -142,6 +145,20 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
     }
 }
 
+/// The targets of the traffic policy `Cluster`, by the Service's `trafficDistribution`. They are sorted.
+fn preferred(context: Context, service: &Service, all: &[(&Endpoint, u16)]) -> Vec<SocketAddr> {
+    let on_node = |endpoint: &Endpoint| endpoint.node == context.local.node;
+    let in_zone = |endpoint: &Endpoint| !endpoint.zone.is_empty() && endpoint.zone == context.node.zone;
+    let among = |wanted: &dyn Fn(&Endpoint) -> bool| usable(all.iter().copied().filter(|(one, _)| wanted(one)));
+    let preferences: &[&dyn Fn(&Endpoint) -> bool] = match service.preference {
+        Preference::None => &[],
+        Preference::PreferSameZone => &[&in_zone],
+        Preference::PreferSameNode => &[&on_node, &in_zone],
+    };
+    let mut preferred = preferences.iter().map(|near| among(&|endpoint| endpoint.ready && near(endpoint)));
+    preferred.find(|targets| !targets.is_empty()).unwrap_or_else(|| among(&|_| true))
+}
+
 impl<'a> Balanced<'a> {
     fn new(context: Context<'a>, name: &'a Name, service: &'a Service, port: &'a Port, family: Family) -> Balanced<'a> {
         if let Some(external) = service.external.as_ref().filter(|external| external.is_gateway) {
@@ -149,25 +166,46 @@ impl<'a> Balanced<'a> {
                 if external.is_ingress { context.local.ingress_ports.get(&port.port).copied() } else { port.node_port };
             let own = context.node.addresses.iter().find(|address| Family::of(**address) == family);
             let proxy = Vec::from_iter(own.zip(target).map(|(address, port)| SocketAddr::new(*address, port)));
-            return Balanced { context, name, service, port, family, cluster: proxy.clone(), local: proxy };
+            return Balanced {
+                context,
+                name,
+                service,
+                port,
+                family,
+                cluster: proxy.clone(),
+                avoided: None,
+                local: proxy,
+            };
         }
         let all = context.cluster.endpoints(name, port).filter(|(endpoint, _)| Family::of(endpoint.address) == family);
         let all: Vec<(&Endpoint, u16)> = all.collect();
-        let on_node = |endpoint: &Endpoint| endpoint.node == context.local.node;
-        let in_zone = |endpoint: &Endpoint| !endpoint.zone.is_empty() && endpoint.zone == context.node.zone;
-        let among = |wanted: &dyn Fn(&Endpoint) -> bool| usable(all.iter().copied().filter(|(one, _)| wanted(one)));
-        let preferences: &[&dyn Fn(&Endpoint) -> bool] = match service.preference {
-            Preference::None => &[],
-            Preference::PreferSameZone => &[&in_zone],
-            Preference::PreferSameNode => &[&on_node, &in_zone],
-        };
-        let mut preferred = preferences.iter().map(|near| among(&|endpoint| endpoint.ready && near(endpoint)));
-        let mut cluster = preferred.find(|targets| !targets.is_empty()).unwrap_or_else(|| among(&|_| true));
+        let local = usable(all.iter().copied().filter(|(endpoint, _)| endpoint.node == context.local.node));
+        let (mut cluster, mut avoided) = (preferred(context, service, &all), None);
+        let is_suspected = |endpoint: &Endpoint| context.local.suspects.contains(endpoint.address);
         if *name == super::api::service() {
             cluster = super::api::targets(context, family, cluster);
+            if !cluster.iter().all(|target| context.local.suspects.contains(target.ip())) {
+                avoided = Some(cluster.extract_if(.., |target| context.local.suspects.contains(target.ip())).collect());
+            }
+        } else if all.iter().any(|(endpoint, _)| is_suspected(endpoint)) {
+            let trusted = Vec::from_iter(all.iter().copied().filter(|(endpoint, _)| !is_suspected(endpoint)));
+            let steered = preferred(context, service, &trusted);
+            // The last endpoints stay, because the suspicion can be wrong.
+            if !steered.is_empty() {
+                let mut unsteered = std::mem::replace(&mut cluster, steered);
+                unsteered.retain(|target| cluster.binary_search(target).is_err());
+                avoided = Some(unsteered);
+            }
         }
-        let local = among(&on_node);
-        Balanced { context, name, service, port, family, cluster, local }
+        Balanced { context, name, service, port, family, cluster, avoided, local }
+    }
+
+    /// The targets that UDP flows may keep. A suspicion ends no flow.
+    fn valid(&self, is_local: bool) -> Vec<SocketAddr> {
+        if is_local {
+            return self.local.clone();
+        }
+        self.cluster.iter().chain(self.avoided.iter().flatten()).copied().collect()
     }
 
     fn key(&self, frontend: Frontend) -> String {
@@ -179,7 +217,7 @@ impl<'a> Balanced<'a> {
     fn internal(&self, address: IpAddr, out: &mut Contribution) {
         let (frontend, is_local) =
             (Frontend { address: Some(address), port: self.port.port }, self.service.internal_local);
-        out.add_udp(self.port.protocol, frontend, if is_local { &self.local } else { &self.cluster });
+        out.add_udp(self.port.protocol, frontend, &self.valid(is_local));
         if !self.cluster.is_empty() {
             let verdict = self.pick(frontend, is_local, out);
             out.items.element(self.family, "services", self.key(frontend), verdict);
@@ -189,8 +227,8 @@ impl<'a> Balanced<'a> {
     /// Forwards everything that the Service does not list to the same port of an endpoint.
     fn other_ports(&self, address: IpAddr, out: &mut Contribution) {
         let (f, targets) = (self.family, if self.service.internal_local { &self.local } else { &self.cluster });
-        let targets = Vec::from_iter(targets.iter().map(|target| SocketAddr::new(target.ip(), 0)));
-        out.add_udp(Protocol::Udp, Frontend { address: Some(address), port: 0 }, &targets);
+        let valid = self.valid(self.service.internal_local).into_iter().map(|target| SocketAddr::new(target.ip(), 0));
+        out.add_udp(Protocol::Udp, Frontend { address: Some(address), port: 0 }, &Vec::from_iter(valid));
         if targets.is_empty() {
             return;
         }
@@ -207,7 +245,7 @@ impl<'a> Balanced<'a> {
     /// `strangers` matches the clients that are dropped.
     fn external(&self, frontend: Frontend, external: &External, strangers: Option<&str>, out: &mut Contribution) {
         let f = self.family;
-        out.add_udp(self.port.protocol, frontend, &self.cluster);
+        out.add_udp(self.port.protocol, frontend, &self.valid(false));
         if self.cluster.is_empty() {
             if frontend.address.is_some() {
                 out.items.element(f, "closed", self.key(frontend), "");
@@ -246,7 +284,9 @@ impl<'a> Balanced<'a> {
             return "drop".into();
         }
         if let Some(seconds) = self.service.affinity_seconds {
-            return format!("goto {}", self.sticky(targets, seconds, out));
+            let affinity = Affinity { name: self.name, port: self.port, family: f, seconds };
+            let avoided = if is_local { None } else { self.avoided.as_deref() };
+            return format!("goto {}", affinity.plan(targets, avoided, &mut out.items));
         }
         let (scope, address) = match frontend.address {
             Some(_) => ("address", format!("{f} daddr . ")),
@@ -268,25 +308,5 @@ impl<'a> Balanced<'a> {
             );
         }
         format!("goto {name}")
-    }
-
-    /// Each endpoint has a set of its recent clients, which is deleted with the endpoint.
-    fn sticky(&self, targets: &[SocketAddr], seconds: u32, out: &mut Contribution) -> String {
-        let (f, protocol) = (self.family, self.port.protocol);
-        let (mut lines, mut slots) = (Vec::new(), Vec::new());
-        for (slot, target) in targets.iter().enumerate() {
-            let name = digest_name("clients", &format!("{:?} {} {target}", self.name, self.port.name));
-            out.items.set(f, &name, format!("type {}; flags dynamic,timeout", f.address_type()));
-            let remember = format!("update @{name} {{ {f} saddr timeout {seconds}s }}");
-            out.items.chain(
-                f,
-                &name,
-                &[remember, mark_connection(), format!("meta l4proto {protocol} dnat to {target}")],
-            );
-            lines.push(format!("{f} saddr @{name} goto {name}"));
-            slots.push(format!("{slot} : goto {name}"));
-        }
-        lines.push(format!("numgen random mod {} vmap {{ {} }}", targets.len(), slots.join(", ")));
-        out.items.shared_chain(f, "affinity", &lines)
     }
 }

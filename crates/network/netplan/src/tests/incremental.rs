@@ -166,10 +166,14 @@ impl Draw {
             host_port: 8_000,
             pod_port: 80,
         };
-        match self.0.below(8) {
+        match self.0.below(12) {
             0 => worker.local.has_tunnel = self.flag(),
             1 => worker.local.bridge_is_filtered = self.flag(),
             2 | 3 => drop(worker.local.pods.remove(&name)),
+            8..=11 => {
+                let address = |draw: &mut Draw| draw.pod_address().to_string().parse::<IpAddr>().unwrap().into();
+                worker.local.suspects = (0..self.0.below(4)).map(|_| address(self)).collect();
+            }
             _ => {
                 let pod: Pod = serde_json::from_value(self.pod()).unwrap();
                 worker
