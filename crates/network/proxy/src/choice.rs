@@ -2,6 +2,7 @@
 
 use super::call::{Call, Failure};
 use super::send::Preference;
+use super::steering::Steering;
 use super::{filters, headers};
 use edge_config::Steps;
 use edge_config::options::{Canary, Persistence};
@@ -98,14 +99,16 @@ pub(super) fn choose<'a>(entry: &'a Entry, explicit: Option<bool>, call: &Call) 
 }
 
 /// The old or the new pods of a canary rollout. A client with a session or a hash key stays on its side.
-pub(super) fn side(upstream: &Arc<Upstream>, preference: Preference) -> &Arc<Upstream> {
+pub(super) fn side<'a>(upstream: &'a Arc<Upstream>, preference: Preference, steering: &Steering) -> &'a Arc<Upstream> {
     let Some(split) = &upstream.split else { return upstream };
     let is_canary = match preference {
         Preference::Endpoint(target) => split.canary.targets.contains(&target),
         Preference::Hash(key) => key % 100 < u64::from(split.percent),
         Preference::LeastLoad => rand::random_range(0..100) < split.percent,
     };
-    if is_canary { &split.canary } else { &split.stable }
+    let (own, other) = if is_canary { (&split.canary, &split.stable) } else { (&split.stable, &split.canary) };
+    let is_suspected = |side: &Upstream| side.targets.iter().all(|target| steering.suspects(*target));
+    if is_suspected(own) && !is_suspected(other) { other } else { own }
 }
 
 /// Gives the client a token for the endpoint that served it.

@@ -82,7 +82,7 @@ async fn relay_responses(backend: Arc<UdpSocket>, listener: Arc<UdpSocket>, peer
 fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Option<Flow> {
     let entry = shared.routes.read().find_udp_rule(port)?.clone();
     let (upstream, _slot) = (entry.backend(filters::draw())?, shared.shares.flows.try_take(entry.route.1.0.clone())?);
-    let target = upstream.targets[send::first(&upstream.targets, Preference::LeastLoad, shared)?.0];
+    let target = send::first(&upstream.targets, Preference::LeastLoad, shared)?.0;
     let socket = crate::dial::socket(target, Type::DGRAM).ok()?;
     socket.connect(&target.into()).ok()?;
     let backend = Arc::new(UdpSocket::from_std(socket.into()).ok()?);

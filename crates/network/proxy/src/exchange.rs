@@ -44,7 +44,8 @@ pub(super) async fn exchange(
     if let Some(incoming) = incoming.take().filter(|incoming| !incoming.is_end_stream()) {
         let state: &Arc<Upload> = upload.insert(Arc::default());
         body = Body::request(incoming, client.begin(upstream.timeout_seconds), state.clone(), call.body_bytes_max);
-        if entry.retry.is_some() && body.size_hint().exact().is_some_and(|size| size <= RETRY_BYTES_MAX) {
+        let may_repeat = entry.retry.is_some() || head.method.is_idempotent() && upstream.targets.len() > 1;
+        if may_repeat && body.size_hint().exact().is_some_and(|size| size <= RETRY_BYTES_MAX) {
             body = Body::fixed(Box::pin(body.collect()).await.map_err(|_| BAD_BODY)?.to_bytes());
         }
     }
@@ -72,7 +73,10 @@ pub(super) async fn exchange(
     }
     let (target, mut response) = (sent.target, sent.into_response(Some(in_progress)));
     headers::remove_hop_by_hop(response.headers_mut());
-    if preference != Preference::Endpoint(target) {
+    // A client keeps its token while its endpoint is only suspected.
+    let keeps_token =
+        matches!(preference, Preference::Endpoint(own) if own == target || client.shared.steering.suspects(own));
+    if !keeps_token {
         choice::remember(entry, target, call.is_https, response.headers_mut());
     }
     *response.version_mut() = Version::HTTP_11;

@@ -140,7 +140,8 @@ async fn forward<'a>(
     let (share, preference) = choice::choose(entry, explicit, call).ok_or(BAD_RULE)?;
     let exchanged = async {
         filters::apply(&share.filters, entry, call).await?;
-        let upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?.as_arc(), preference);
+        let upstream =
+            choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?.as_arc(), preference, &call.client.shared.steering);
         if kept.pending.as_ref().is_none_or(|pending| pending.origin != upstream.origin) {
             kept.pending = Some(call.client.shared.counts.receive(&upstream.origin));
         }

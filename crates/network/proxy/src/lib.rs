@@ -30,6 +30,7 @@ mod proxy_protocol;
 mod resolve;
 mod send;
 mod small_writes;
+mod steering;
 mod streams;
 mod targets;
 #[cfg(test)]
@@ -113,6 +114,7 @@ struct Shared {
     certificates: Arc<tls::Certificates>,
     counts: Arc<counts::Counts>,
     balancer: balance::Balancer,
+    steering: steering::Steering,
     limiter: limits::Limiter,
     matcher: matcher::Matcher,
     resolver: resolve::Resolver,
@@ -202,6 +204,11 @@ impl Proxy {
         self.shared.counts.retain(&routes);
         *self.shared.routes.write() = routes;
         problems
+    }
+
+    /// New requests avoid these addresses. Idempotent requests that wait for one of them are repeated elsewhere.
+    pub fn set_suspects(&self, suspects: netplan::suspicion::Suspects) {
+        self.shared.steering.set(suspects);
     }
 
     /// Opens the ports that Ingresses and Gateways need, and closes the others. Returns the failures.

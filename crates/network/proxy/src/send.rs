@@ -12,7 +12,7 @@ use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use netplan::routes::{Scheme, Upstream};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -60,8 +60,9 @@ where
     }));
 }
 
-/// The position of the first endpoint to try.
-pub(super) fn first(targets: &[SocketAddr], preference: Preference, shared: &Shared) -> Option<(usize, Load)> {
+/// The first endpoint to try.
+pub(super) fn first(targets: &[SocketAddr], preference: Preference, shared: &Shared) -> Option<(SocketAddr, Load)> {
+    let targets = shared.steering.trusted(targets);
     let weight = |key: u64, at: &usize| {
         let mut hasher = DefaultHasher::new();
         (key, targets[*at]).hash(&mut hasher);
@@ -69,13 +70,18 @@ pub(super) fn first(targets: &[SocketAddr], preference: Preference, shared: &Sha
     };
     let preferred = match preference {
         Preference::LeastLoad => None,
-        Preference::Endpoint(wanted) => targets.iter().position(|target| *target == wanted),
+        Preference::Endpoint(wanted) => targets.iter().position(|target| *target == wanted).or_else(|| {
+            // The clients of a suspected endpoint keep one substitute.
+            let key = BuildHasherDefault::<DefaultHasher>::default().hash_one(wanted);
+            (0..targets.len()).max_by_key(|at| weight(key, at))
+        }),
         Preference::Hash(key) => (0..targets.len()).max_by_key(|at| weight(key, at)),
     };
-    match preferred {
-        Some(position) => Some((position, shared.balancer.charge(targets[position]))),
-        None => shared.balancer.choose(targets, rand::random()),
-    }
+    let (position, load) = match preferred {
+        Some(position) => (position, shared.balancer.charge(targets[position])),
+        None => shared.balancer.choose(&targets, rand::random())?,
+    };
+    Some((targets[position], load))
 }
 
 /// HTTP/1.1 sends the path alone, and HTTP/2 also the scheme and the authority.
@@ -106,7 +112,8 @@ pub(super) fn with_body(request: &Request<Body>, body: Body) -> Request<Body> {
     copy
 }
 
-/// Sends the request. Another endpoint is tried if the request was not sent, or if it is idempotent and has no body.
+/// Sends the request. Another endpoint is tried if the request was not sent, or if it is idempotent and its body is in
+/// memory. In these cases, an endpoint whose node becomes a suspect is not waited for.
 pub(super) async fn send(
     mut request: Request<Body>,
     upstream: &Upstream,
@@ -116,20 +123,22 @@ pub(super) async fn send(
 ) -> Result<Sent, Failure> {
     frame(&mut request, scheme).ok_or(super::lookup::BAD_HOST)?;
     let targets = resolve::targets(upstream, &client.shared).await?;
-    let (first, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
-    let mut failure = BACKEND_FAILED;
+    let (mut target, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
+    let (steering, mut failure) = (&client.shared.steering, BACKEND_FAILED);
     for attempt in 0..ATTEMPTS_MAX {
-        let target = targets[first.wrapping_add(attempt) % targets.len()];
         if attempt > 0 {
+            target = steering.after(target, &targets);
             load = client.shared.balancer.charge(target);
         }
         let key = client.pool.target(target, scheme, upstream);
         let pooled = if attempt == 0 { client.pool.reuse(key) } else { None };
+        let connect = || Box::pin(client.pool.connect(key, upstream, &client.shared.backend_tls));
         let sender = match pooled {
             Some(sender) => sender,
-            None => match Box::pin(client.pool.connect(key, upstream, &client.shared.backend_tls)).await {
-                Ok(sender) => sender,
-                Err(error) => {
+            None => match steering.unless_suspected(target, &targets, connect()).await {
+                None => continue,
+                Some(Ok(sender)) => sender,
+                Some(Err(error)) => {
                     tracing::debug!(backend = %target, %error, "cannot connect to a backend");
                     if let Some(rustls::Error::InvalidCertificate(_)) =
                         error.get_ref().and_then(|cause| cause.downcast_ref())
@@ -140,11 +149,18 @@ pub(super) async fn send(
                 }
             },
         };
-        let is_repeatable = request.method().is_idempotent() && request.body().is_end_stream();
-        let copy = is_repeatable.then(|| with_body(&request, Body::default()));
-        let (result, lease) = match sender {
-            Sender::Http1(mut lease) => (lease.sender.try_send_request(request).await, Some(lease)),
-            Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
+        let body = if request.method().is_idempotent() { request.body().try_clone() } else { None };
+        let copy = body.map(|body| with_body(&request, body));
+        let sending = async move {
+            match sender {
+                Sender::Http1(mut lease) => (lease.sender.try_send_request(request).await, Some(lease)),
+                Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
+            }
+        };
+        let others: &[SocketAddr] = if copy.is_some() && attempt + 1 < ATTEMPTS_MAX { &targets } else { &[] };
+        let Some((result, lease)) = steering.unless_suspected(target, others, sending).await else {
+            request = copy.ok_or(BACKEND_FAILED)?;
+            continue;
         };
         match result {
             Ok(response) => return Ok(Sent { response, target, lease, load }),

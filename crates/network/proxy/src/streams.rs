@@ -37,11 +37,12 @@ pub(super) async fn relay(
     }
     let Some(upstream) = entry.backend(filters::draw()) else { return Ok(()) };
     let Ok(targets) = resolve::targets(upstream, &client.shared).await else { return Ok(()) };
-    let Some((first, _load)) = send::first(&targets, Preference::LeastLoad, &client.shared) else { return Ok(()) };
-    for target in targets.iter().cycle().skip(first).take(send::ATTEMPTS_MAX) {
-        let Ok(Ok(mut backend)) =
-            tokio::time::timeout(pool::connect_timeout(upstream), crate::dial::connect(*target)).await
-        else {
+    let Some((mut target, _load)) = send::first(&targets, Preference::LeastLoad, &client.shared) else { return Ok(()) };
+    let steering = &client.shared.steering;
+    for _ in 0..send::ATTEMPTS_MAX {
+        let connecting = tokio::time::timeout(pool::connect_timeout(upstream), crate::dial::connect(target));
+        let Some(Ok(Ok(mut backend))) = steering.unless_suspected(target, &targets, connecting).await else {
+            target = steering.after(target, &targets);
             continue;
         };
         backend.set_nodelay(true)?;

@@ -6,6 +6,7 @@ mod differential;
 mod endpoint_annotations;
 mod features;
 mod headers;
+mod steering;
 mod tls_annotations;
 mod waiting;
 
