@@ -4,6 +4,7 @@
 //! their own, `edge`.
 
 mod announce;
+mod checksum;
 pub mod cni;
 mod command;
 mod conntrack;
@@ -16,9 +17,11 @@ mod host;
 pub mod input;
 pub mod mtu;
 pub mod neighbour;
+mod probes;
 pub mod resolv;
 mod route_watch;
 mod stamps;
+mod stranded;
 
 pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of, networks, source_for};
@@ -29,12 +32,14 @@ use listeners::Task;
 use mesh::config::Masters;
 use netplan::host::{Host, Link};
 use netplan::model::Name;
+use netplan::suspicion::{Findings, Suspects};
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use tokio::sync::watch;
 
 /// The longest time for which the edge process can delay the next change of the rules.
 const EDGE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
@@ -103,10 +108,19 @@ pub struct Daemon {
     masters: Masters,
     api: BTreeSet<SocketAddr>,
     blocked_dns: Option<input::Blocked>,
+    prober: probes::Prober,
+    /// The suspects whose unanswered flows have been deleted.
+    freed: Suspects,
 }
 
 impl Daemon {
-    pub fn new(node: String, options: Options, report: tokio::sync::watch::Sender<encryption::Report>) -> Daemon {
+    /// `findings` receives the results of the probes of other nodes. The next update acts on them.
+    pub fn new(
+        node: String,
+        options: Options,
+        report: watch::Sender<encryption::Report>,
+        findings: watch::Sender<Findings>,
+    ) -> Daemon {
         Daemon {
             settings: edge::Settings {
                 ports: options.ingress,
@@ -131,6 +145,8 @@ impl Daemon {
             masters: Masters::default(),
             api: BTreeSet::new(),
             blocked_dns: None,
+            prober: probes::Prober::start(findings),
+            freed: Suspects::default(),
         }
     }
 
@@ -242,6 +258,7 @@ impl Daemon {
             self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
             self.settings.stub_domains = cluster.settings.stub_domains.clone();
         }
+        self.settings.suspects = self.prober.plan(cluster, &self.node, self.host_is_stale);
         let namespaces =
             pods.iter().flat_map(|(name, local)| local.pod.addresses.iter().map(|ip| (*ip, name.0.to_string())));
         self.settings.namespaces = namespaces.collect();
@@ -256,7 +273,7 @@ impl Daemon {
             api: self.api.clone(),
             ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,
-            suspects: Default::default(),
+            suspects: self.settings.suspects.clone(),
         };
         Update(self.planner.update(cluster, &local, dirty))
     }
@@ -307,6 +324,7 @@ impl Daemon {
         }
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
+        self.free_stranded().await;
         if take(&mut self.host_is_stale) {
             tunnel = tunnel.and(self.encryption.pin_connections().await);
             self.problems.extend(host::apply(&self.host, &self.links, &self.options).await);
@@ -336,6 +354,17 @@ impl Daemon {
         });
         link.send(edge::Update { settings: self.settings.clone(), records, health, routes });
         self.edge = Some(link);
+    }
+
+    /// Must follow the rules, or the next packet of a deleted flow could take the same way again.
+    async fn free_stranded(&mut self) {
+        let suspects = self.settings.suspects.clone();
+        if std::mem::replace(&mut self.freed, suspects.clone()) == suspects || suspects.is_empty() {
+            return;
+        }
+        let freed = tokio::task::spawn_blocking(move || stranded::forget_unanswered(&suspects)).await;
+        let freed = freed.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
+        self.problems.extend(freed.map_err(failed("delete the flows to a dead node")).err());
     }
 
     async fn forget_flows(&mut self, changes: conntrack::Frontends) {

@@ -64,6 +64,7 @@ pub(crate) struct Settings {
     pub(crate) stub_domains: StubDomains,
     /// The namespace of each local pod, by address.
     pub(crate) namespaces: std::collections::BTreeMap<IpAddr, String>,
+    pub(crate) suspects: netplan::suspicion::Suspects,
 }
 
 /// A worker sends these to its own edge process only, so the encoding can change between versions. `None` in
@@ -122,6 +123,7 @@ struct Servers {
 
 impl Servers {
     fn apply(&mut self, Update { settings, records, health, routes }: Update) -> Outcome {
+        self.proxy.set_suspects(settings.suspects);
         self.dns.set_networks(settings.networks);
         self.dns.set_namespaces(settings.namespaces);
         self.dns.set_stubs(settings.stub_domains);
@@ -240,6 +242,8 @@ pub async fn run(run_dir: &Path) -> io::Result<()> {
             }
             outcome = update.map(|update| servers.apply(update));
         }
+        // No probe would end a suspicion.
+        servers.proxy.set_suspects(Default::default());
         tracing::info!("the worker has exited; DNS and Ingress keep their last state");
         std::future::pending::<()>().await;
     };

@@ -63,6 +63,8 @@ pub(crate) struct State {
     /// The address of the newest session.
     pub(crate) session: watch::Sender<Option<String>>,
     pub(crate) reached: Mutex<api::Reached>,
+    /// The results of the probes of other nodes.
+    pub(crate) findings: watch::Sender<netplan::suspicion::Findings>,
     /// `None` if pods have no network of their own.
     pub(crate) tunnel: Option<watch::Sender<netd::encryption::Report>>,
 }
@@ -78,6 +80,7 @@ impl State {
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
             session: watch::Sender::default(),
+            findings: watch::Sender::default(),
             reached: Mutex::new(
                 options.network.as_ref().map(|network| api::Reached::load(&network.run_dir)).unwrap_or_default(),
             ),
@@ -222,7 +225,8 @@ pub(crate) async fn keep(state: &State) {
         return std::future::pending().await;
     };
     let node = state.options.node.name.as_str();
-    let mut daemon = Daemon::new(node.into(), options, tunnel);
+    let mut daemon = Daemon::new(node.into(), options, tunnel, state.findings.clone());
+    let mut findings = state.findings.subscribe();
     state.ingress_counts.get_or_init(|| daemon.ingress_counts());
     let (mut requests, mut worlds) = (state.network_requests.subscribe(), state.worlds.clone());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
@@ -245,6 +249,7 @@ pub(crate) async fn keep(state: &State) {
         }
         let request = *requests.borrow_and_update();
         worlds.borrow_and_update();
+        findings.mark_unchanged();
         let pods = local_pods(state);
         let reached = state.reached.lock().addresses.clone();
         daemon.set_api(reached.clone());
@@ -285,6 +290,7 @@ pub(crate) async fn keep(state: &State) {
             tokio::select! {
                 _ = requests.changed() => break,
                 _ = worlds.changed() => break,
+                _ = findings.changed() => break,
                 change = daemon.tunnel_changed() => break daemon.accept_tunnel_change(change),
                 () = daemon.edge_changed() => if daemon.lacks_edge() { break },
                 Some(()) = OptionFuture::from(routes.as_ref().map(netd::RouteWatch::disturbed)) => {
