@@ -51,6 +51,7 @@ pub(crate) struct Feed {
     gateway_references: BTreeSet<Key>,
     hosts: gateway::hosts::Hosts,
     canaries: Canaries,
+    evicted: crate::evicted::EvictedPods,
     blobs: Blobs,
     switch: crate::tunnels::Switch,
     is_encrypted: bool,
@@ -132,6 +133,7 @@ impl Feed {
         let changed = if self.level == view.state().feature_level() && !has_new_encoding { changed } else { None };
         let denied_before = self.update_hosts(view, changed.as_ref());
         let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
+        changes.extend(self.evicted.update(view, changed.as_ref()));
         let trust_step = Trust::of(view).map_or(0, |trust| trust.extras.step);
         if std::mem::replace(&mut self.trust_step, trust_step) != trust_step {
             changes.extend(self.trust_entry());

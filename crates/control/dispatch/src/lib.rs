@@ -6,6 +6,7 @@ mod assigned;
 mod barrier;
 mod blobs;
 mod canaries;
+mod evicted;
 mod feed;
 mod intake;
 mod leases;

@@ -400,3 +400,29 @@ async fn a_request_waits_for_a_worker_that_is_reconnecting() {
     let (stream, worker) = tokio::join!(hub.open(&call), reconnect);
     assert!(stream.is_ok() && worker.is_some());
 }
+
+#[test]
+fn the_feed_lists_the_terminating_pods_of_a_node_while_it_is_lost() {
+    let (mut cluster, mut evicted) = (Cluster::default(), crate::evicted::EvictedPods::default());
+    let mut change = |key: Key, object: Value| {
+        cluster.put(key.clone(), object);
+        let entries = evicted.update(&cluster.view(), Some(&[key].into()));
+        let from_scratch = evicted.update(&cluster.view(), None);
+        assert_eq!(from_scratch, []);
+        Vec::from_iter(entries.iter().map(|entry| format!("{}={}", entry.key, String::from_utf8_lossy(&entry.value))))
+    };
+    let ready = |status: &str| json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+    let on_a = |deleted: Option<&str>, host_network: bool| {
+        let (spec, status) =
+            (json!({"nodeName": "a", "hostNetwork": host_network}), json!({"podIPs": [{"ip": "10.0.0.7"}]}));
+        json!({"metadata": {"deletionTimestamp": deleted}, "spec": spec, "status": status})
+    };
+    let (deleted, entry) = (Some("2026-01-01T00:00:00Z"), r#"{"node":"a","addresses":["10.0.0.7"]}"#);
+    assert!(change(node("a"), ready("True")).is_empty());
+    assert!(change(pod("draining"), on_a(deleted, false)).is_empty());
+    assert!(change(pod("running"), on_a(None, false)).is_empty());
+    assert_eq!(change(node("a"), ready("Unknown")), [format!("evicted/default/draining={entry}")]);
+    assert!(change(pod("host"), on_a(deleted, true)).is_empty());
+    assert_eq!(change(pod("running"), on_a(deleted, false)), [format!("evicted/default/running={entry}")]);
+    assert_eq!(change(node("a"), ready("True")), ["evicted/default/draining=", "evicted/default/running="]);
+}

@@ -111,6 +111,8 @@ pub struct Daemon {
     prober: probes::Prober,
     /// The suspects whose unanswered flows have been deleted.
     freed: Suspects,
+    /// Addresses whose connections are reset once the rules are in effect.
+    evicted: BTreeSet<std::net::IpAddr>,
 }
 
 impl Daemon {
@@ -147,6 +149,7 @@ impl Daemon {
             blocked_dns: None,
             prober: probes::Prober::start(findings),
             freed: Suspects::default(),
+            evicted: BTreeSet::new(),
         }
     }
 
@@ -283,6 +286,7 @@ impl Daemon {
         self.problems.extend(take(&mut diff.problems).into_iter().map(Error::Invalid));
         self.announcers.update(take(&mut diff.announced));
         self.released.append(&mut diff.released);
+        self.evicted.append(&mut diff.evicted);
         let for_kernel = Diff { rules: take(&mut diff.rules), udp: take(&mut diff.udp), ..Diff::default() };
         // The DNS server can listen only after the host has its address.
         let result = if self.host_is_stale {
@@ -358,11 +362,18 @@ impl Daemon {
 
     /// Must follow the rules, or the next packet of a deleted flow could take the same way again.
     async fn free_stranded(&mut self) {
-        let suspects = self.settings.suspects.clone();
-        if std::mem::replace(&mut self.freed, suspects.clone()) == suspects || suspects.is_empty() {
+        let (suspects, evicted) = (self.settings.suspects.clone(), take(&mut self.evicted));
+        let has_new_suspects = std::mem::replace(&mut self.freed, suspects.clone()) != suspects && !suspects.is_empty();
+        if !has_new_suspects && evicted.is_empty() {
             return;
         }
-        let freed = tokio::task::spawn_blocking(move || stranded::forget_unanswered(&suspects)).await;
+        let free = move || {
+            if has_new_suspects {
+                stranded::forget_unanswered(&suspects)?;
+            }
+            if evicted.is_empty() { Ok(()) } else { stranded::reset(&evicted) }
+        };
+        let freed = tokio::task::spawn_blocking(free).await;
         let freed = freed.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
         self.problems.extend(freed.map_err(failed("delete the flows to a dead node")).err());
     }

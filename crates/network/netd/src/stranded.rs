@@ -1,14 +1,19 @@
 //! Frees the tracked connections that lead to a dead node.
 
+use crate::checksum;
 use crate::conntrack::{dump, ends, open, send};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackAttribute, ConntrackMessage, Protocol, Status, Tuple};
 use netplan::suspicion::Suspects;
+use socket2::{Domain, Socket, Type};
+use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 #[derive(Clone, Copy, Debug)]
 struct Flow {
+    is_tcp: bool,
+    client: SocketAddr,
     /// The address that the client has connected to.
     frontend: SocketAddr,
     /// The address that it was translated to.
@@ -28,8 +33,9 @@ fn parse(attributes: Vec<ConntrackAttribute>) -> Option<(Flow, Vec<Tuple>)> {
         }
     }
     let protocol = if ends(&original, Protocol::Tcp).is_some() { Protocol::Tcp } else { Protocol::Udp };
-    let ((_, frontend), (target, _)) = (ends(&original, protocol)?, ends(&reply, protocol)?);
-    Some((Flow { frontend, target, has_reply: status?.contains(Status::SeenReply) }, original))
+    let ((client, frontend), (target, _)) = (ends(&original, protocol)?, ends(&reply, protocol)?);
+    let (is_tcp, has_reply) = (protocol == Protocol::Tcp, status?.contains(Status::SeenReply));
+    Some((Flow { is_tcp, client, frontend, target, has_reply }, original))
 }
 
 /// Deletes the selected flows, and returns them. Blocks.
@@ -53,6 +59,51 @@ pub(crate) fn forget_unanswered(suspects: &Suspects) -> io::Result<()> {
     delete(|flow| is_unanswered(flow, suspects)).map(drop)
 }
 
+/// An IP packet with a SYN-ACK segment. A client responds to one on an open connection with an ACK (RFC 5961, section 4).
+fn challenge(from: SocketAddr, to: SocketAddr) -> Option<Vec<u8>> {
+    const TCP: u8 = 6;
+    const HOP_LIMIT: u8 = 64;
+    // The sequence numbers, a header of five words, the flags, the window, the checksum and the urgent pointer.
+    let rest = [0, 0, 0, 0, 0, 0, 0, 0, 5 << 4, 0x12, 0xff, 0xff, 0, 0, 0, 0];
+    let mut segment = [&from.port().to_be_bytes()[..], &to.port().to_be_bytes(), &rest].concat();
+    let length = segment.len() as u8;
+    let (header, addresses) = match (from.ip(), to.ip()) {
+        // The kernel fills in the length and the checksum of an IPv4 header.
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            (vec![0x45, 0, 0, 0, 0, 0, 0, 0, HOP_LIMIT, TCP, 0, 0], [from.octets(), to.octets()].concat())
+        }
+        (IpAddr::V6(from), IpAddr::V6(to)) => {
+            (vec![0x60, 0, 0, 0, 0, length, TCP, HOP_LIMIT], [from.octets(), to.octets()].concat())
+        }
+        _ => return None,
+    };
+    let sum = checksum::of(&[&addresses, &[0, TCP, 0, length], &segment]);
+    segment[16..18].copy_from_slice(&sum.to_be_bytes());
+    Some([header, addresses, segment].concat())
+}
+
+/// Ends the flows to these addresses, and resets the TCP connections among them, also idle ones. Blocks.
+///
+/// A reset needs the client's sequence number, so the client is made to send a segment. Without its entry, that reaches
+/// another endpoint or the rule for evicted pods, and either responds with a reset.
+pub(crate) fn reset(evicted: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let flows = delete(|flow| evicted.contains(&flow.target.ip()))?;
+    for domain in [Domain::IPV4, Domain::IPV6] {
+        let is_open = |flow: &&Flow| flow.is_tcp && flow.has_reply && Domain::for_address(flow.client) == domain;
+        let mut open = flows.iter().filter(is_open).peekable();
+        if open.peek().is_none() {
+            continue;
+        }
+        let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(nix::libc::IPPROTO_RAW.into()))?;
+        for flow in open {
+            let Some(packet) = challenge(flow.frontend, flow.client) else { continue };
+            // A client that misses it is reset when it next sends.
+            socket.send_to(&packet, &SocketAddr::new(flow.client.ip(), 0).into()).ok();
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,7 +117,8 @@ mod tests {
             ("10.96.0.5:80", "10.1.3.7:8080", false, false),
             ("10.1.2.7:8080", "10.1.2.7:8080", false, false),
         ] {
-            let flow = Flow { frontend: frontend.parse().unwrap(), target: target.parse().unwrap(), has_reply };
+            let [client, frontend, target] = ["10.1.1.2:4000", frontend, target].map(|text| text.parse().unwrap());
+            let flow = Flow { is_tcp: true, client, frontend, target, has_reply };
             assert_eq!(is_unanswered(&flow, &suspects), expected, "{flow:?}");
         }
     }

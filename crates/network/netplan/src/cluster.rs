@@ -1,6 +1,6 @@
 //! A worker's copy of the feed, and the record of what changed in it.
 
-use crate::model::{Certificate, Endpoint, Ingress, Name, Node, Pod, Policy, Port, Service, Settings, Slice};
+use crate::model::{Certificate, Endpoint, Evicted, Ingress, Name, Node, Pod, Policy, Port, Service, Settings, Slice};
 use compact_str::CompactString;
 use objects::selector::Labels;
 use serde::de::DeserializeOwned;
@@ -25,6 +25,7 @@ pub struct Cluster {
     pub challenges: BTreeMap<CompactString, Vec<edge_config::acme::Challenge>>,
     pub policies: BTreeMap<Name, Policy>,
     pub pods: BTreeMap<Name, Pod>,
+    pub evicted: BTreeMap<Name, Evicted>,
     pub namespaces: BTreeMap<CompactString, Labels>,
 }
 
@@ -43,6 +44,7 @@ pub struct Dirty {
     pub isolation: bool,
     /// The addresses of the pods that are gone.
     pub released: BTreeSet<IpAddr>,
+    pub evicted: bool,
 }
 
 /// Stores or removes an entry, and returns whether that changed the map.
@@ -118,6 +120,7 @@ impl Cluster {
                 }
                 dirty.policies |= put(&mut self.pods, name, json)?;
             }
+            "evicted" => dirty.evicted |= put(&mut self.evicted, name, json)?,
             "namespace" => dirty.policies |= put(&mut self.namespaces, name.0, json)?,
             _ => {}
         }

@@ -348,3 +348,11 @@ pub struct Pod {
     pub addresses: Vec<IpAddr>,
     pub named_ports: Vec<Port>,
 }
+
+/// A terminating pod of a node that the masters have lost.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evicted {
+    pub node: CompactString,
+    pub addresses: Vec<IpAddr>,
+}

@@ -76,6 +76,8 @@ pub struct Diff {
     /// The addresses of local pods, and of the peers of policies, that are gone. The next pod with such an address must
     /// not inherit their tracked flows.
     pub released: BTreeSet<IpAddr>,
+    /// The addresses of the pods that have been evicted from a lost node. Open connections to them must be reset.
+    pub evicted: BTreeSet<IpAddr>,
     pub records: Changes<dns::Key, Vec<dns::Record>>,
     /// The load balancer addresses that this node announces.
     pub announced: Changes<IpAddr, ()>,
@@ -91,6 +93,7 @@ enum Owner {
     Base,
     Pods,
     Policies,
+    Evicted,
     Service(Arc<Name>),
 }
 
@@ -101,6 +104,7 @@ pub(crate) struct Contribution {
     pub(crate) udp: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     pub(crate) records: BTreeMap<dns::Key, Vec<dns::Record>>,
     pub(crate) announced: BTreeMap<IpAddr, ()>,
+    pub(crate) evicted: BTreeMap<IpAddr, ()>,
     pub(crate) health: BTreeMap<u16, HealthCheck>,
     pub(crate) problems: Vec<String>,
 }
@@ -123,6 +127,7 @@ pub struct Planner {
     udp: Derived<Owner, Frontend, BTreeSet<SocketAddr>>,
     records: Derived<Owner, dns::Key, Vec<dns::Record>>,
     announced: Derived<Owner, IpAddr, ()>,
+    evicted: Derived<Owner, IpAddr, ()>,
     health: Derived<Owner, u16, HealthCheck>,
     budget: ServiceBudget,
     routes: Arc<Routes>,
@@ -167,6 +172,9 @@ impl Planner {
         if local_changed || dirty.policies {
             self.contribute(Owner::Policies, |out| rules::policy::plan(context, out));
         }
+        if everything || dirty.nodes || dirty.evicted {
+            self.contribute(Owner::Evicted, |out| rules::evicted::plan(context, out));
+        }
         let mut services = dirty.services;
         if api_changed {
             services.insert(rules::api::service());
@@ -209,9 +217,11 @@ impl Planner {
         if !dirty.released.is_empty() {
             released.extend(rules::policy::removed_peers(&rules).filter(|address| dirty.released.contains(address)));
         }
+        let evicted = self.evicted.take_changes().into_iter().filter(|(_, change)| change.new.is_some());
         Diff {
             rules,
             released,
+            evicted: evicted.map(|(address, _)| address).collect(),
             udp: self.udp.take_changes(),
             records: self.records.take_changes(),
             announced: self.announced.take_changes(),
@@ -264,6 +274,7 @@ impl Planner {
         self.udp.set(&owner, out.udp);
         self.records.set(&owner, out.records);
         self.announced.set(&owner, out.announced);
+        self.evicted.set(&owner, out.evicted);
         self.health.set(&owner, out.health);
     }
 

@@ -48,6 +48,7 @@ fn sets(family: Family, items: &mut Items) {
     items.set(family, "closed", frontend);
     // Addresses from the load balancer pool.
     items.set(family, "virtual", format!("type {address}"));
+    items.set(family, super::evicted::SET, format!("type {address}"));
     items.set(family, "hairpin", format!("type {address} . {address}"));
     items.set(family, "isolated_ingress", format!("type {address} : verdict"));
     items.set(family, "isolated_egress", format!("type {address} : verdict"));
@@ -112,6 +113,7 @@ fn filter(context: Context, family: Family, items: &mut Items) {
     let ranges = of_family(&context.cluster.settings.service_cidrs, family);
     unserved.extend(ranges.iter().map(|services| format!("{f} daddr {services} goto refuse")));
     unserved.push(format!("{f} daddr @virtual goto refuse"));
+    unserved.push(format!("{f} daddr @{} goto refuse", super::evicted::SET));
     unserved.push(format!("{f} daddr . meta l4proto . th dport @closed goto refuse"));
     items.chain(family, "unserved", &unserved);
 

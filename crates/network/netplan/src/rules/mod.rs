@@ -4,6 +4,7 @@ mod affinity;
 pub(crate) mod api;
 pub(crate) mod base;
 mod encryption;
+pub(crate) mod evicted;
 pub(crate) mod policy;
 pub(crate) mod proxy_peer;
 mod ranges;

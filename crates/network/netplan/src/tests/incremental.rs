@@ -133,7 +133,10 @@ impl Draw {
 
     fn entry(&mut self) -> (String, Value) {
         let name = format!("{}/{}", self.of(&["shop", "shop", "bank"]), self.of(&["x", "y"]));
-        match self.0.below(20) {
+        match self.0.below(21) {
+            20 => {
+                (format!("evicted/{name}"), json!({"node": self.of(&["n1", "n2"]), "addresses": [self.pod_address()]}))
+            }
             0..=5 => (format!("service/{name}"), self.service()),
             6..=11 => (format!("endpointslice/{name}"), self.slice()),
             12 => (format!("ingress/{name}"), self.ingress()),

@@ -101,3 +101,16 @@ fn a_suspect_cannot_claim_the_addresses_of_this_node_or_of_another_nodes_pods() 
     let suspected = addresses.map(|address| worker.local.suspects.contains(address.parse().unwrap()));
     assert_eq!(suspected, [false, false, true, true, false]);
 }
+
+#[test]
+fn connections_are_reset_once_and_only_to_the_lost_nodes_own_pods() {
+    let mut worker = Worker::with_web(json!({}), json!([]));
+    worker.set("evicted/shop/a", json!({"node": "n2", "addresses": ["10.244.2.7", "10.244.3.7", "192.0.2.2"]}));
+    worker.set("evicted/shop/own", json!({"node": "n1", "addresses": ["10.244.1.7"]}));
+    let diff = worker.update();
+    assert_eq!(nft::script(&diff.rules), "add element ip balsa evicted { 10.244.2.7 }\n");
+    assert_eq!(diff.evicted, [[10, 244, 2, 7].into()].into());
+    worker.remove("evicted/shop/a");
+    let diff = worker.update();
+    assert!(diff.evicted.is_empty() && nft::script(&diff.rules).starts_with("delete element ip balsa evicted"));
+}
