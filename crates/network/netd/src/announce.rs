@@ -2,6 +2,7 @@
 //!
 //! The address is not assigned to an interface: the rules translate it. So a worker that dies stops claiming it.
 
+use crate::claims::{self, Claim, Rival};
 use crate::neighbour::{self, Mac};
 use crate::{Error, Task, apply_changes, failed};
 use netplan::Changes;
@@ -12,32 +13,45 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::time::{Instant, sleep_until};
 
 /// The pauses between announcements. The last one repeats, which corrects caches after a partition heals.
 const PAUSES_MS: [u64; 5] = [200, 500, 1_000, 2_000, 10_000];
+/// The time for another host to object to a claim, and the shortest pause between the claims that requests cause.
+const CLAIM_PAUSE: Duration = Duration::from_millis(200);
+/// How often a host that has yielded checks whether it may announce again.
+const YIELD_POLL: Duration = Duration::from_millis(50);
 /// Longer than any ARP request or neighbour solicitation.
 const FRAME_BYTES_MAX: usize = 512;
 
-/// The addresses to announce, each with its task once it runs.
 #[derive(Default)]
-pub(crate) struct Announcers(BTreeMap<IpAddr, Option<Task>>);
+pub(crate) struct Announcers {
+    /// The addresses to announce, each with its task once it runs.
+    tasks: BTreeMap<IpAddr, Option<Task>>,
+    /// The revision of the feed that has these addresses.
+    revision: Arc<AtomicU64>,
+}
 
 impl Announcers {
-    pub(crate) fn update(&mut self, changes: Changes<IpAddr, ()>) {
-        apply_changes(&mut self.0, changes, |task, ()| task.flatten());
+    pub(crate) fn update(&mut self, changes: Changes<IpAddr, ()>, revision: u64) {
+        apply_changes(&mut self.tasks, changes, |task, ()| task.flatten());
+        self.revision.store(revision, Ordering::Relaxed);
     }
 
     /// Starts the announcers that are not running, and returns the failures.
     pub(crate) fn start(&mut self, links: &[Link]) -> Vec<Error> {
         let mut problems = Vec::new();
-        for (address, task) in self.0.iter_mut().filter(|(_, task)| task.as_ref().is_none_or(|task| task.is_finished()))
+        for (address, task) in
+            self.tasks.iter_mut().filter(|(_, task)| task.as_ref().is_none_or(|task| task.is_finished()))
         {
             // An address outside the node's networks is routed to the nodes by other means.
             let Some(link) = links.iter().find(|link| link.network.contains(address)) else { continue };
-            match Responder::open(*address, &link.name) {
+            match Responder::open(*address, &link.name, self.revision.clone()) {
                 Ok(responder) => *task = Some(Task::spawn(responder.run())),
                 Err(error) => problems.push(failed(format!("announce {address} on {}", link.name))(error)),
             }
@@ -48,6 +62,8 @@ impl Announcers {
 
 struct Responder {
     socket: AsyncFd<Socket>,
+    claims: AsyncFd<Socket>,
+    revision: Arc<AtomicU64>,
     address: IpAddr,
     mac: Mac,
     /// Holds the membership of the multicast group that solicitations are sent to.
@@ -70,15 +86,40 @@ fn arp_reply(frame: &[u8], mac: Mac, address: Ipv4Addr) -> Option<Vec<u8>> {
     Some(reply)
 }
 
+fn packet_socket(ether_type: u16) -> io::Result<Socket> {
+    Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ether_type.to_be()).into()))
+}
+
+fn listen(socket: Socket, link: &nix::sys::socket::LinkAddr) -> io::Result<AsyncFd<Socket>> {
+    nix::sys::socket::bind(socket.as_raw_fd(), link)?;
+    #[expect(unsafe_code, reason = "tokio has no safe way to watch a packet socket")]
+    // SAFETY: a `Socket` owns its descriptor, which stays open and the same until the socket is dropped.
+    unsafe { AsyncFd::register(socket) }.map_err(|error| error.into_parts().1)
+}
+
+/// A socket that the claims of other addresses do not wake.
+fn claim_socket(address: IpAddr) -> io::Result<Socket> {
+    let (socket, end) = (packet_socket(claims::ETHER_TYPE)?, claims::as_ipv6(address).to_bits() as u32);
+    let (load, compare) = (SockFilter::new(0x20, 0, 0, claims::ADDRESS_END_AT), SockFilter::new(0x15, 0, 1, end));
+    socket.attach_filter(&[load, compare, SockFilter::new(0x06, 0, 0, u32::MAX), SockFilter::new(0x06, 0, 0, 0)])?;
+    Ok(socket)
+}
+
+async fn receive(socket: &AsyncFd<Socket>) -> io::Result<Vec<u8>> {
+    let mut frame = [0; FRAME_BYTES_MAX];
+    let size = socket.async_io(Interest::READABLE, |mut socket| socket.read(&mut frame)).await?;
+    Ok(frame[..size].to_vec())
+}
+
 impl Responder {
-    fn open(address: IpAddr, interface: &str) -> io::Result<Responder> {
+    fn open(address: IpAddr, interface: &str, revision: Arc<AtomicU64>) -> io::Result<Responder> {
         let mut entries = nix::ifaddrs::getifaddrs()?.filter(|entry| entry.interface_name == interface);
         let link = entries.find_map(|entry| entry.address?.as_link_addr().copied());
         let (link, mac) = link
             .and_then(|link| Some((link, link.addr()?)))
             .ok_or_else(|| io::Error::other("not an Ethernet interface"))?;
         let ether_type = if address.is_ipv4() { libc::ETH_P_ARP } else { libc::ETH_P_IPV6 } as u16;
-        let socket = Socket::new(Domain::PACKET, Type::RAW, Some(i32::from(ether_type.to_be()).into()))?;
+        let socket = packet_socket(ether_type)?;
         let mut group = None;
         if let IpAddr::V6(v6) = address {
             let filter = neighbour::solicitations_only(v6);
@@ -88,12 +129,16 @@ impl Responder {
             member.join_multicast_v6(&neighbour::solicited_node(v6), link.ifindex() as u32)?;
             group = Some(member);
         }
-        nix::sys::socket::bind(socket.as_raw_fd(), &link)?;
-        socket.set_nonblocking(true)?;
-        #[expect(unsafe_code, reason = "tokio has no safe way to watch a packet socket")]
-        // SAFETY: a `Socket` owns its descriptor, which stays open and the same until the socket is dropped.
-        let socket = unsafe { AsyncFd::register(socket) }.map_err(|error| error.into_parts().1)?;
-        Ok(Responder { socket, address, mac, _group: group })
+        let (socket, claims) = (listen(socket, &link)?, listen(claim_socket(address)?, &link)?);
+        Ok(Responder { socket, claims, revision, address, mac, _group: group })
+    }
+
+    fn claim(&self) -> Claim {
+        Claim { revision: self.revision.load(Ordering::Relaxed), mac: self.mac }
+    }
+
+    fn send_claim(&self) {
+        self.claims.get_ref().send(&self.claim().frame(self.address)).ok();
     }
 
     fn send(&self, frame: &[u8]) {
@@ -102,34 +147,70 @@ impl Responder {
         }
     }
 
-    async fn announce(&self) {
-        let frame = match self.address {
+    fn announce(&self) {
+        self.send_claim();
+        self.send(&match self.address {
             IpAddr::V4(v4) => neighbour::gratuitous_arp(self.mac, v4),
             IpAddr::V6(v6) => neighbour::unsolicited_advertisement(self.mac, v6),
-        };
-        for turn in 0.. {
-            self.send(&frame);
-            tokio::time::sleep(Duration::from_millis(PAUSES_MS[turn.min(PAUSES_MS.len() - 1)])).await;
+        });
+    }
+
+    fn response_to(&self, frame: &[u8]) -> Option<Vec<u8>> {
+        match self.address {
+            IpAddr::V4(v4) => arp_reply(frame, self.mac, v4),
+            IpAddr::V6(v6) => neighbour::answer(frame, self.mac, v6),
         }
     }
 
-    /// Returns when the socket fails, as it does when the interface goes down.
-    async fn respond(&self) {
-        let mut frame = [0; FRAME_BYTES_MAX];
-        while let Ok(size) = self.socket.async_io(Interest::READABLE, |mut socket| socket.read(&mut frame)).await {
-            let response = match self.address {
-                IpAddr::V4(v4) => arp_reply(&frame[..size], self.mac, v4),
-                IpAddr::V6(v6) => neighbour::answer(&frame[..size], self.mac, v6),
-            };
-            response.into_iter().for_each(|response| self.send(&response));
+    /// Returns when a socket fails, as it does when the interface goes down.
+    async fn serve(&self) -> io::Result<()> {
+        let (mut rival, mut turn, mut claimed, mut due) = (Rival::default(), 0, Instant::now(), Instant::now());
+        // After a boot, the stored feed can name an address that has moved meanwhile.
+        if self.claim().revision == 0 {
+            self.send_claim();
+            due += CLAIM_PAUSE;
+        }
+        loop {
+            tokio::select! {
+                () = sleep_until(due) => {
+                    let now = Instant::now();
+                    if rival.wins(self.claim(), now) {
+                        (turn, due) = (0, now + YIELD_POLL);
+                        continue;
+                    }
+                    self.announce();
+                    (claimed, due) = (now, now + Duration::from_millis(PAUSES_MS[turn]));
+                    turn = (turn + 1).min(PAUSES_MS.len() - 1);
+                }
+                frame = receive(&self.socket) => {
+                    let (response, now) = (self.response_to(&frame?), Instant::now());
+                    if let Some(response) = response && !rival.wins(self.claim(), now) {
+                        self.send(&response);
+                        // Another host may have responded too.
+                        if now >= claimed + CLAIM_PAUSE {
+                            self.send_claim();
+                            claimed = now;
+                        }
+                    }
+                }
+                frame = receive(&self.claims) => {
+                    let (Some(other), now) = (Claim::parse(&frame?, self.address), Instant::now()) else { continue };
+                    let had_yielded = rival.wins(self.claim(), now);
+                    if rival.observe(self.claim(), other, now) {
+                        (turn, due) = (0, due.min(now.max(claimed + CLAIM_PAUSE / 2)));
+                    } else if !had_yielded && rival.wins(self.claim(), now) {
+                        tracing::info!(address = %self.address, "another node has a newer claim to an address; yielding");
+                        due = now;
+                    }
+                }
+            }
         }
     }
 
     async fn run(self) {
         tracing::info!(address = %self.address, "announcing a load balancer address");
-        tokio::select! {
-            () = self.announce() => {}
-            () = self.respond() => {}
+        if let Err(error) = self.serve().await {
+            tracing::debug!(%error, address = %self.address, "stopped announcing an address");
         }
     }
 }

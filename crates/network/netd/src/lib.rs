@@ -5,6 +5,7 @@
 
 mod announce;
 mod checksum;
+mod claims;
 pub mod cni;
 mod command;
 mod conntrack;
@@ -83,7 +84,10 @@ pub(crate) fn failed(action: impl Into<String>) -> impl FnOnce(std::io::Error) -
 }
 
 /// What `Daemon::plan` computed and `Daemon::apply` carries out.
-pub struct Update(Diff);
+pub struct Update {
+    diff: Diff,
+    revision: u64,
+}
 
 pub struct Daemon {
     options: Options,
@@ -251,8 +255,8 @@ impl Daemon {
         }
     }
 
-    /// Computes the update. This does no I/O, so the caller may hold a lock on `cluster`.
-    pub fn plan(&mut self, cluster: &Cluster, dirty: Dirty, pods: BTreeMap<Name, LocalPod>) -> Update {
+    /// Computes the update. This does no I/O, so the caller may hold a lock on `cluster`, which is at `revision`.
+    pub fn plan(&mut self, cluster: &Cluster, revision: u64, dirty: Dirty, pods: BTreeMap<Name, LocalPod>) -> Update {
         self.host_is_stale |= dirty.everything || dirty.nodes;
         if self.host_is_stale {
             self.host = netplan::host::plan(cluster, &self.node, &self.links);
@@ -278,13 +282,13 @@ impl Daemon {
             pods,
             suspects: self.settings.suspects.clone(),
         };
-        Update(self.planner.update(cluster, &local, dirty))
+        Update { diff: self.planner.update(cluster, &local, dirty), revision }
     }
 
     /// Applies an update. After an error the rules are not in effect, and the next call replaces them all.
-    pub async fn apply(&mut self, Update(mut diff): Update) -> Result<(), Error> {
+    pub async fn apply(&mut self, Update { mut diff, revision }: Update) -> Result<(), Error> {
         self.problems.extend(take(&mut diff.problems).into_iter().map(Error::Invalid));
-        self.announcers.update(take(&mut diff.announced));
+        self.announcers.update(take(&mut diff.announced), revision);
         self.released.append(&mut diff.released);
         self.evicted.append(&mut diff.evicted);
         let for_kernel = Diff { rules: take(&mut diff.rules), udp: take(&mut diff.udp), ..Diff::default() };

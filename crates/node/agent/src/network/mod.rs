@@ -259,7 +259,7 @@ pub(crate) async fn keep(state: &State) {
             let (configured, own) = (state.options.addresses.clone(), learned(&feed.cluster));
             let public = public(&feed.cluster, &configured, &reached);
             daemon.set_masters(mesh::config::Masters { configured, own, public });
-            (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
+            (daemon.plan(&feed.cluster, feed.revision, dirty, pods), feed.revision)
         };
         let (started, applied) = (Instant::now(), daemon.apply(update).await);
         let result = if applied.is_ok() { "success" } else { "failure" };
