@@ -92,6 +92,12 @@ impl Peers for PeerMasters {
         futures::future::join_all(calls).await.into_iter().flatten().max().unwrap_or(Holder::Gone)
     }
 
+    async fn responds(&self, node: &str, within: Duration) -> bool {
+        let ask = |channel| dispatch::ask_probe(channel, node, "");
+        let calls = self.addresses().into_iter().map(|address| self.call(address, within, ask));
+        futures::future::join_all(calls).await.contains(&Some(Holder::Alive))
+    }
+
     async fn settled(&self, revision: Revision) -> Vec<String> {
         let calls = self
             .addresses()

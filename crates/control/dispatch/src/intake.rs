@@ -18,7 +18,7 @@ use state::{Op, Outcome, Txn, View};
 /// A report that loses a race against another write is decided again this often.
 const RACES_MAX: usize = 10;
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
-const SESSION: &str = "balsa.dev/session";
+pub(crate) const SESSION: &str = "balsa.dev/session";
 
 /// The feature level from which pods do not carry the number of their last report. Older masters rely on it.
 const UNNUMBERED_SINCE: u32 = 3;
@@ -197,6 +197,7 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     }
     crate::node_status::keep_foreign(Node::of(node), &mut status);
     node.set("status", status);
+    crate::suspicion::clear(node);
     crate::tunnels::show_addresses(node);
 }
 

@@ -20,6 +20,7 @@ mod router;
 mod session;
 mod settling;
 mod succession;
+mod suspicion;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -66,6 +67,8 @@ pub trait Peers: Send + Sync + 'static {
     async fn settled(&self, revision: Revision) -> Vec<String>;
     /// The highest result of `Hub::probe_here` on the other masters that respond.
     async fn probe(&self, node: &str, boot_id: &str) -> Holder;
+    /// Whether the node's worker returns a probe of another master in time. It does not wait for a dead master.
+    async fn responds(&self, node: &str, within: Duration) -> bool;
 }
 
 #[derive(Clone)]

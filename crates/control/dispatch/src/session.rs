@@ -258,7 +258,7 @@ async fn take_in(
     // They end with the session: each holds an end of it, and the worker would not move. What is not acknowledged it says
     // again to the next master.
     let (node, mut storing, mut barriers) = (id.0.as_str(), JoinSet::new(), JoinSet::new());
-    let (mut renewals, mut calls) = (JoinSet::new(), JoinSet::new());
+    let (mut renewals, mut calls, mut suspicions) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
     let event_slots = Arc::new(tokio::sync::Semaphore::new(EVENTS_MAX));
     loop {
         while calls.try_join_next().is_some() {}
@@ -280,6 +280,12 @@ async fn take_in(
             }
             Some(from_worker::Message::Hello(_)) => {}
             Some(from_worker::Message::ProbeResponse(probe)) => hub.probe_returned(id, probe.id),
+            Some(from_worker::Message::Suspicion(report)) => {
+                suspicions.try_join_next();
+                if suspicions.is_empty() {
+                    suspicions.spawn(crate::suspicion::confirm(front.clone(), hub.clone(), node.into(), report));
+                }
+            }
             Some(from_worker::Message::PodStatus(report)) => {
                 // The worker sends a pod's next report once this one is acknowledged; different pods
                 // need not wait for each other.

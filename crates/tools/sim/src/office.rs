@@ -39,6 +39,10 @@ impl dispatch::Peers for OtherMasters {
         None
     }
 
+    async fn responds(&self, node: &str, within: std::time::Duration) -> bool {
+        tokio::time::timeout(within, self.probe(node, "")).await == Ok(Holder::Alive)
+    }
+
     async fn settled(&self, _: objects::Revision) -> Vec<String> {
         Vec::new()
     }

@@ -579,6 +579,7 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::VolumeDone(_)) => ("volume done", None),
         Some(from_worker::Message::VolumeCall(_)) => ("volume call", None),
         Some(from_worker::Message::VolumeJobRequest(_)) => ("volume job request", None),
+        Some(from_worker::Message::Suspicion(_)) => ("suspicion", None),
         Some(from_worker::Message::ProbeResponse(_)) => ("probe response", None),
         None => ("nothing", None),
     }

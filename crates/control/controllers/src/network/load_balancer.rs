@@ -7,6 +7,7 @@ use crate::network::published::{Address, Published};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
 use netplan::project::UNLISTED_CONDITION;
+use netplan::suspicion::SUSPECTED_BY;
 use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
@@ -23,6 +24,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::SERVICE),
     watches: &[
         (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),
+        (registry::NODE, |event, view| all_if(changes_suspicion(event), view)),
         (registry::NODE, super::ingress_address::if_proxy_changed),
         (registry::CONFIG_MAP, |event, view| all_if(event.key == network::key(), view)),
         (registry::INGRESS, |event, view| all_if(event.old.is_none() || event.new.is_none(), view)),
@@ -38,6 +40,11 @@ const COMPONENT: &str = "load-balancer-controller";
 
 fn all_if(condition: bool, view: &View) -> Vec<Key> {
     exposure::balanced(view).take_while(|_| condition).map(|(record, _)| record.key.clone()).collect()
+}
+
+fn changes_suspicion(event: &Event) -> bool {
+    let is_suspected = |node: &Record| node.annotation(SUSPECTED_BY).is_some();
+    event.old.as_deref().is_some_and(is_suspected) != event.new.as_deref().is_some_and(is_suspected)
 }
 
 /// Whether a change may free an address or a port that another Service waits for, or take one that another has.
@@ -220,7 +227,26 @@ fn nearest<'a>(addresses: &[IpAddr], nodes: &[EntryNode<'a>]) -> Vec<&'a str> {
     nodes.iter().filter(|node| Some(rank(node)) == best).map(|node| node.name).collect()
 }
 
-/// Keeps the announcing node while it is a candidate, because a move breaks open connections.
+/// Keeps the announcing node while it is a candidate and not suspected, because a move breaks open connections.
+fn choose_announcer<'a>(
+    service: &Key,
+    current: Option<&str>,
+    candidates: &[&'a str],
+    view: &'a View,
+) -> Option<&'a str> {
+    let suspected_by = |name: &str| view.get(&Key::new(registry::NODE, "", name))?.annotation(SUSPECTED_BY);
+    let current = candidates.iter().copied().find(|name| Some(*name) == current);
+    let reporter = current.and_then(suspected_by);
+    if current.is_some() && reporter.is_none() {
+        return current;
+    }
+    // The reporter has a session, while that of another node may have been on the dead host.
+    // Rendezvous hashing spreads the other Services over the nodes.
+    let rank = |name: &&str| (Some(*name) == reporter, Sha256::digest(format!("{service} {name}")));
+    let trusted = candidates.iter().copied().filter(|name| suspected_by(name).is_none());
+    trusted.max_by_key(rank).or(current).or_else(|| candidates.iter().copied().max_by_key(rank))
+}
+
 fn announce(
     record: &Record,
     old: &Value,
@@ -237,15 +263,10 @@ fn announce(
         api::set_condition(service, condition);
     }
     let nearest = nearest(&service::pool_addresses(service), nodes);
-    let names = || nearest.iter().copied();
-    let current = names().find(|name| Some(*name) == old.annotation(ANNOUNCED_BY));
-    // Rendezvous hashing spreads the Services over the nodes.
-    let Some(node) = current.or_else(|| names().max_by_key(|name| Sha256::digest(format!("{} {name}", record.key))))
-    else {
-        return;
-    };
+    let current = old.annotation(ANNOUNCED_BY);
+    let Some(node) = choose_announcer(&record.key, current, &nearest, context.view) else { return };
     views::Service::edit(service).metadata().annotations().insert(ANNOUNCED_BY, node);
-    if current.is_none() {
+    if current != Some(node) {
         plan.tell(
             record,
             COMPONENT,

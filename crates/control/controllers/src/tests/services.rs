@@ -380,3 +380,24 @@ fn a_public_address_is_published_and_the_private_one_still_serves() {
         assert_eq!(format!("{:?}", external.load_balancer_ips), served);
     }
 }
+
+#[test]
+fn the_address_of_a_suspected_node_moves_to_the_reporter_and_nothing_is_evicted() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    let (service, _) = (cluster.service("a", json!({"type": "LoadBalancer"})), cluster.entry_node(1));
+    let pod = cluster.backend(1, json!({"nodeName": "n1"}));
+    let suspect = |cluster: &mut Cluster, node: &str, by: Option<&str>| {
+        let patch = json!({"metadata": {"annotations": {netplan::suspicion::SUSPECTED_BY: by}}});
+        cluster.patch(&Key::new(registry::NODE, "", node), patch);
+        cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY).unwrap().to_string()
+    };
+    assert_eq!(suspect(&mut cluster, "n1", Some("n3")), "n1", "the last candidate keeps it");
+    assert_eq!(suspect(&mut cluster, "n1", None), "n1");
+    for n in 2..=5 {
+        cluster.entry_node(n);
+    }
+    assert_eq!(suspect(&mut cluster, "n1", Some("n3")), "n3");
+    assert_eq!(suspect(&mut cluster, "n3", Some("n4")), "n4");
+    assert_eq!(suspect(&mut cluster, "n1", None), "n4");
+    assert!(cluster.later(3_000).view().get(&pod).is_some_and(|pod| pod.header.ready && pod.header.deletion.is_none()));
+}

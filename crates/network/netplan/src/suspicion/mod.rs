@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// The nftables set of the subnets and node addresses that Services and the proxy have recently sent to.
 pub const USED_SET: &str = "used";
 
+/// On a Node whose session is silent too: the name of the neighbour that has reported it. Its pool addresses move.
+pub const SUSPECTED_BY: &str = "balsa.dev/suspected-by";
+
 /// The subnets and addresses of the suspected nodes, sorted and without overlaps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Suspects(Vec<IpNet>);

@@ -25,6 +25,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(120);
 const NODE_STATUS_EVERY: Duration = Duration::from_secs(10);
 /// The first one of a session comes sooner: the leader may have called the node silent until just now.
 const NODE_STATUS_FIRST: Duration = Duration::from_millis(1500);
+/// A master ignores a suspicion while it checks the previous one.
+const SUSPICION_EVERY: Duration = Duration::from_millis(100);
 /// Between two sessions.
 const PAUSE: Duration = Duration::from_millis(200);
 /// An election takes less.
@@ -114,6 +116,20 @@ async fn send_heartbeats(
     }
 }
 
+/// Reports the announcing neighbours that are silent, at once and then repeatedly.
+async fn report_suspicions(shared: &Shared, sender: &mpsc::Sender<pb::FromWorker>) {
+    let mut findings = shared.network.findings.subscribe();
+    loop {
+        let nodes = match findings.wait_for(|found| !found.silent_announcers.is_empty()).await {
+            Ok(found) => found.silent_announcers.iter().map(ToString::to_string).collect(),
+            Err(_) => return,
+        };
+        // Waiting for room would take a place that the session's loop needs while it does not poll this future.
+        drop(sender.try_send(from(from_worker::Message::Suspicion(pb::Suspicion { nodes }))));
+        tokio::time::sleep(SUSPICION_EVERY).await;
+    }
+}
+
 /// Returns when the session has ended. It can leave the connection for the following one in `next`.
 async fn hold(
     shared: &Arc<Shared>,
@@ -177,6 +193,7 @@ async fn hold(
     unacked.mark_changed();
     // One report of a pod at a time, the next once that one is stored: reports never overtake each other.
     let mut in_flight: std::collections::BTreeMap<String, u64> = Default::default();
+    let mut suspicions = Box::pin(report_suspicions(shared, &sender));
     let mut binding = Box::pin(source::connect_when_needed(shared, master));
     loop {
         let is_ready = *resumed.borrow_and_update();
@@ -188,6 +205,7 @@ async fn hold(
                 *next = Some(bound);
                 return Ok(());
             }
+            () = &mut suspicions => return Ok(()),
             // The next hello has the new capabilities.
             _ = features.changed() => return Ok(()),
             message = incoming.next(), if is_ready => match message {
