@@ -16,6 +16,7 @@ mod tasks;
 mod volumes;
 
 pub use connection::masters::{Connection, Incoming, Masters, TonicMasters};
+pub use connection::stall::Socket;
 pub use images::built_in::{ImageAccess, ImageSource};
 pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;

@@ -1,7 +1,9 @@
 //! The port to the masters: sessions and streams, and its gRPC implementation.
 
+use super::stall::Socket;
 use async_trait::async_trait;
 use futures::Stream;
+use hyper_util::client::legacy::connect::HttpConnector;
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_client::DispatchClient;
 use std::net::IpAddr;
@@ -11,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tower::ServiceExt;
 
 /// A master that does not take the connection by then is passed over.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -30,6 +33,11 @@ pub trait Masters: Send + Sync + 'static {
 /// A connection to a master, which does not know of it until a session opens.
 #[async_trait]
 pub trait Connection: Send {
+    /// `None` without a network, as in the simulator.
+    fn socket(&self) -> Option<Socket> {
+        None
+    }
+
     /// The first message sent is a hello.
     async fn session(
         self: Box<Self>,
@@ -49,30 +57,47 @@ impl TonicMasters {
         TonicMasters { tls: Box::new(tls) }
     }
 
-    async fn client(&self, address: &str, source: Option<IpAddr>) -> Result<DispatchClient<Channel>, Status> {
+    async fn client(&self, address: &str, source: Option<IpAddr>) -> Result<TonicConnection, Status> {
         let refused = |error: tonic::transport::Error| Status::unavailable(format!("{error:?}"));
         let endpoint = Endpoint::from_shared(format!("https://{address}")).and_then(|e| e.tls_config((self.tls)()));
         let endpoint = endpoint
             .map_err(refused)?
-            .local_address(source)
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_MAX)
             .http2_keep_alive_interval(Duration::from_secs(1))
             .keep_alive_timeout(Duration::from_secs(2))
             .keep_alive_while_idle(true);
-        let channel = endpoint.connect().await.map_err(refused)?;
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+        connector.set_local_address(source);
+        connector.set_connect_timeout(Some(CONNECT_MAX));
+        let socket = Socket::default();
+        let recorded = socket.clone();
+        let connector = connector.map_response(move |stream: hyper_util::rt::TokioIo<tokio::net::TcpStream>| {
+            recorded.set(stream.inner());
+            stream
+        });
+        let channel = endpoint.connect_with_connector(connector).await.map_err(refused)?;
         // A session's first message has all pods of this node, each with the ConfigMaps and Secrets it refers to.
-        Ok(DispatchClient::new(channel).max_decoding_message_size(usize::MAX))
+        Ok(TonicConnection { client: DispatchClient::new(channel).max_decoding_message_size(usize::MAX), socket })
     }
 }
 
+struct TonicConnection {
+    client: DispatchClient<Channel>,
+    socket: Socket,
+}
+
 #[async_trait]
-impl Connection for DispatchClient<Channel> {
+impl Connection for TonicConnection {
+    fn socket(&self) -> Option<Socket> {
+        Some(self.socket.clone())
+    }
+
     async fn session(
         mut self: Box<Self>,
         outgoing: mpsc::Receiver<pb::FromWorker>,
     ) -> Result<Incoming<pb::ToWorker>, Status> {
-        Ok(Box::pin(DispatchClient::session(&mut *self, ReceiverStream::new(outgoing)).await?.into_inner()))
+        Ok(Box::pin(self.client.session(ReceiverStream::new(outgoing)).await?.into_inner()))
     }
 }
 
@@ -83,7 +108,7 @@ impl Masters for TonicMasters {
     }
 
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
-        let mut client = self.client(address, None).await?;
+        let mut client = self.client(address, None).await?.client;
         Ok(Box::pin(client.stream(ReceiverStream::new(outgoing)).await?.into_inner()))
     }
 }

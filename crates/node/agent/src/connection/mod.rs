@@ -10,6 +10,7 @@ pub(crate) mod inbox;
 pub(crate) mod masters;
 pub(crate) mod session;
 mod source;
+pub(crate) mod stall;
 pub(crate) mod streams;
 
 use parking_lot::Mutex;

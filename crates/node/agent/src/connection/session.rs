@@ -4,6 +4,7 @@ use crate::connection::candidates::{Candidates, learned, public};
 use crate::connection::dial::{self, Dialed, OPEN_MAX};
 use crate::connection::inbox::Inbox;
 use crate::connection::source;
+use crate::connection::stall::Socket;
 use crate::pod::assignments::accept;
 use crate::volumes::calls::Reply;
 use crate::{Shared, connection::streams, node, pod::fence};
@@ -19,6 +20,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// A heartbeat every second: the leader calls a node silent after four.
 const BEAT: Duration = Duration::from_secs(1);
+/// Of a worker that stands by for a pool address. The dead host can be that of its own master.
+const STANDBY_BEAT: Duration = Duration::from_millis(100);
 /// A worker that has handled no message for this long stops its heartbeats, so that its pods are replaced.
 const STUCK_AFTER: Duration = Duration::from_secs(120);
 /// The node's status is reported this often even when nothing changed.
@@ -66,7 +69,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
             };
             master = dialed.address.clone();
             let opened = Instant::now();
-            let result = hold(shared, dialed, session, &mut up, &mut next).await;
+            let result = hold(shared, dialed, session, &mut up, (&mut candidates, &mut next)).await;
             if result.is_ok() || opened.elapsed() > OPEN_MAX * 2 {
                 (n_failures, warn_at) = (0, Some(Instant::now() + WARN_AFTER));
             }
@@ -84,7 +87,9 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        if next.is_none() {
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
@@ -92,16 +97,20 @@ fn from(message: from_worker::Message) -> pb::FromWorker {
     pb::FromWorker { message: Some(message) }
 }
 
-/// Sends heartbeats for as long as the session's loop has made `progress` recently.
+/// Sends heartbeats for as long as the session's loop has made `progress` recently, and reports whether they arrive.
 async fn send_heartbeats(
     shared: Arc<Shared>,
     sender: mpsc::Sender<pb::FromWorker>,
     progress: watch::Receiver<Instant>,
+    (socket, stalled): (Option<Socket>, watch::Sender<bool>),
 ) {
-    let mut beats = tokio::time::interval(BEAT);
-    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut due, mut beat) = (Instant::now(), BEAT);
     loop {
-        beats.tick().await;
+        tokio::time::sleep_until(due).await;
+        let is_stalled = socket.as_ref().is_some_and(|socket| socket.is_stalled(beat));
+        stalled.send_if_modified(|known| std::mem::replace(known, is_stalled) != is_stalled);
+        beat = if shared.network.findings.borrow().is_standing_by { STANDBY_BEAT } else { BEAT };
+        due = Instant::now() + beat;
         if progress.borrow().elapsed() > STUCK_AFTER {
             continue;
         }
@@ -112,6 +121,28 @@ async fn send_heartbeats(
             .is_err()
         {
             return;
+        }
+    }
+}
+
+/// Returns a new connection, if one opens while the session's own has stalled. A stall that passes changes nothing.
+async fn replace_when_stalled(
+    shared: &Shared,
+    master: &str,
+    candidates: &mut Candidates<'_>,
+    mut stalled: watch::Receiver<bool>,
+) -> Dialed {
+    loop {
+        if stalled.wait_for(|is_stalled| *is_stalled).await.is_err() {
+            return std::future::pending().await;
+        }
+        candidates.record_failure(master, false);
+        match connect(shared, candidates).await {
+            Ok(dialed) if *stalled.borrow() => {
+                tracing::info!(%master, "the session's connection has stalled; opening another");
+                return dialed;
+            }
+            Ok(_) | Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
 }
@@ -136,7 +167,7 @@ async fn hold(
     Dialed { address, connection, is_bound }: Dialed,
     session: u64,
     up: &mut mpsc::Receiver<from_worker::Message>,
-    next: &mut Option<Dialed>,
+    (candidates, next): (&mut Candidates<'_>, &mut Option<Dialed>),
 ) -> Result<(), tonic::Status> {
     let (master, (sender, receiver)) = (address.as_str(), mpsc::channel(64));
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
@@ -157,6 +188,7 @@ async fn hold(
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
+    let socket = connection.socket();
     let opening =
         async { tokio::time::timeout(OPEN_MAX, connection.session(receiver)).await.map_err(|_| dial::timed_out())? };
     let mut incoming = dial::on_session_thread(&shared.options, opening).await?;
@@ -168,8 +200,10 @@ async fn hold(
     }
     let mut beats = tokio::time::interval(BEAT);
     let progress = watch::Sender::new(Instant::now());
-    let _heartbeats =
-        AbortOnDropHandle::new(thread.spawn(send_heartbeats(shared.clone(), sender.clone(), progress.subscribe())));
+    let stalled = watch::Sender::new(false);
+    let mut replacement = Box::pin(replace_when_stalled(shared, master, candidates, stalled.subscribe()));
+    let heartbeats = send_heartbeats(shared.clone(), sender.clone(), progress.subscribe(), (socket, stalled));
+    let _heartbeats = AbortOnDropHandle::new(thread.spawn(heartbeats));
     let mut statuses = tokio::time::interval_at(tokio::time::Instant::now() + NODE_STATUS_FIRST, NODE_STATUS_EVERY);
     let mut unacked = shared.connection.unacked_changed.subscribe();
     let mut health = shared.node.health.subscribe();
@@ -203,6 +237,10 @@ async fn hold(
             Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(()),
             bound = &mut binding, if !is_bound => {
                 *next = Some(bound);
+                return Ok(());
+            }
+            dialed = &mut replacement => {
+                *next = Some(dialed);
                 return Ok(());
             }
             () = &mut suspicions => return Ok(()),
