@@ -220,7 +220,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 selinux: config.selinux,
             };
             let cni = netd::cni::Server::start(&options.cni_socket, &network.ipam).context("serving CNI requests")?;
-            let (daemon, repaired) = runtime::containerd::store::start(options).await?;
+            let (daemon, repaired) = runtime::containerd::store::start(options, || cni.release_all()).await?;
             notice = repaired.map(|why| ("RuntimeRebuilt", why.to_string()));
             Some((daemon, cni))
         }

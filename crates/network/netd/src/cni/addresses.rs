@@ -62,6 +62,11 @@ impl Addresses {
         Ok(address)
     }
 
+    pub(super) fn release_all(&mut self) -> io::Result<()> {
+        let sandboxes = Vec::from_iter(self.holders.values().cloned());
+        sandboxes.iter().try_for_each(|sandbox| self.release(sandbox))
+    }
+
     pub(super) fn release(&mut self, sandbox: &str) -> io::Result<()> {
         for address in self.of(sandbox) {
             match std::fs::remove_file(self.dir.join(address.to_string())) {
@@ -93,5 +98,18 @@ mod tests {
         assert_eq!(addresses.reserve("e", 0, subnet).unwrap().to_string(), "10.0.0.3");
         assert_eq!(std::fs::read_to_string(dir.path().join("10.0.0.3")).unwrap(), "e\r\neth0");
         assert_eq!(addresses.reserve("e", 1, "fd00::/64".parse().unwrap()).unwrap().to_string(), "fd00::2");
+    }
+
+    #[test]
+    fn the_addresses_of_forgotten_sandboxes_return_and_are_reused_last() {
+        let (dir, subnet) = (tempfile::tempdir().unwrap(), "10.0.0.0/29".parse().unwrap());
+        let mut addresses = Addresses::load(dir.path().into()).unwrap();
+        for sandbox in ["a", "b", "c"] {
+            addresses.reserve(sandbox, 0, subnet).unwrap();
+        }
+        addresses.release_all().unwrap();
+        let mut addresses = Addresses::load(dir.path().into()).unwrap();
+        let taken = ["d", "e", "f"].map(|sandbox| addresses.reserve(sandbox, 0, subnet).unwrap().to_string());
+        assert_eq!(taken, ["10.0.0.5", "10.0.0.6", "10.0.0.2"]);
     }
 }

@@ -113,6 +113,7 @@ async fn respond(mut stream: UnixStream, reserved: Arc<Mutex<Addresses>>) -> io:
 
 /// Serves until it is dropped.
 pub struct Server {
+    reserved: Arc<Mutex<Addresses>>,
     _task: Task,
 }
 
@@ -123,6 +124,7 @@ impl Server {
         drop(std::fs::remove_file(socket));
         let listener = UnixListener::bind(socket)?;
         std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
+        let of_server = reserved.clone();
         let serve = async move {
             loop {
                 match listener.accept().await {
@@ -134,7 +136,12 @@ impl Server {
                 }
             }
         };
-        Ok(Server { _task: Task::spawn(serve) })
+        Ok(Server { reserved: of_server, _task: Task::spawn(serve) })
+    }
+
+    /// Releases every address. No sandbox may be running.
+    pub fn release_all(&self) -> io::Result<()> {
+        self.reserved.lock().release_all()
     }
 }
 

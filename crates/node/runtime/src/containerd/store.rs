@@ -52,20 +52,34 @@ async fn end(options: &DaemonOptions) -> Result<(), Error> {
 }
 
 /// Starts containerd. Also returns why its containers had to be ended first, if they had.
-pub async fn start(options: DaemonOptions) -> Result<(Daemon, Option<&'static str>), Error> {
+///
+/// `release_all` is called when no sandbox is left, and containerd knows none whose address it would ever release.
+pub async fn start(
+    options: DaemonOptions,
+    release_all: impl Fn() -> std::io::Result<()>,
+) -> Result<(Daemon, Option<&'static str>), Error> {
     let (state, store) = (options.state.clone(), options.root.join("data"));
-    let started = repair_and_start(options).await?;
+    let release_all =
+        || release_all().map_err(|error| Error::Failed(format!("releasing the addresses of pods: {error}")));
+    let started = repair_and_start(options, release_all).await?;
     record(&state, &store).map_err(Error::io("writing", &state.join(DATABASE_ID)))?;
     Ok(started)
 }
 
-async fn repair_and_start(options: DaemonOptions) -> Result<(Daemon, Option<&'static str>), Error> {
+async fn repair_and_start(
+    options: DaemonOptions,
+    release_all: impl Fn() -> Result<(), Error>,
+) -> Result<(Daemon, Option<&'static str>), Error> {
     let (store, log) = (options.root.join("data"), options.root.join("containerd.log"));
     let mut repaired = None;
     if is_replaced(&options.state, &store) {
         tracing::warn!("the data directory was replaced under a running containerd; restarting all containers");
         end(&options).await?;
         repaired = Some("The data directory was replaced under a running containerd, so all containers were restarted");
+    }
+    // The operator has removed the store, or a rebuild was interrupted.
+    if matches!(database_id(&store), Ok(None)) {
+        release_all()?;
     }
     let logged = log.metadata().map_or(0, |meta| meta.len() as usize);
     let error = match Daemon::start(options.clone()).await {
@@ -79,6 +93,7 @@ async fn repair_and_start(options: DaemonOptions) -> Result<(Daemon, Option<&'st
     }
     tracing::warn!(%error, store = %store.display(), "the database of containerd is damaged; rebuilding its store");
     end(&options).await?;
+    release_all()?;
     let removed =
         tokio::task::spawn_blocking(move || crate::tree::empty(&store).map_err(Error::io("emptying", &store)));
     removed.await.map_err(|error| Error::Failed(error.to_string()))??;
