@@ -81,13 +81,8 @@ fn wake_after(signal: Signal, activity: Activity) -> Option<Signal> {
 
 impl Cluster {
     /// The cluster of a folder, planned now if it is new.
-    pub(super) fn plan(
-        dir: &Path,
-        runtime: &str,
-        profile: Option<&str>,
-        family: Option<IpFamily>,
-        nat: Option<crate::nat::Nat>,
-    ) -> Result<Cluster> {
+    pub(super) fn plan(dir: &Path, runtime: &str, asked: &crate::up::Asked) -> Result<Cluster> {
+        let (profile, family, nat) = (asked.profile.as_deref(), asked.ip_family, asked.nat);
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let dir = dir.canonicalize()?;
         if let Some(cluster) = Cluster::known(&dir)? {
@@ -107,6 +102,12 @@ impl Cluster {
             if nat.is_some() && nat != cluster.topology.nat {
                 bail!(
                     "the cluster in {} was created with a different --nat; run `balsa dev down` first",
+                    dir.display()
+                );
+            }
+            if asked.shared_hosts && cluster.topology.shared_hosts == 0 {
+                bail!(
+                    "the cluster in {} was created without --shared-hosts; run `balsa dev down` first",
                     dir.display()
                 );
             }
@@ -139,6 +140,9 @@ impl Cluster {
         if nat.is_some() && (mode != Mode::Namespaces || runtime != "containerd") {
             bail!("--nat requires root, network namespaces and the containerd runtime");
         }
+        if asked.shared_hosts && mode != Mode::Namespaces {
+            bail!("--shared-hosts requires root and network namespaces");
+        }
         if runtime == "containerd" && dir.to_string_lossy().contains([':', ',']) {
             bail!(
                 "--dir {}: overlay mounts do not support paths that contain ':' or ','; specify another directory",
@@ -151,12 +155,13 @@ impl Cluster {
             eprintln!("removed the leftovers of an earlier cluster in {}: {}", dir.display(), left.join(", "));
         }
         let profile = profile.unwrap_or_default().to_string();
-        let topology =
-            Topology { profile, ip_family: family.unwrap_or_default(), nat, ..Topology::of(&dir, mode, &runtime) }
-                .in_free_slot(|topology| match mode {
-                    Mode::Namespaces => network::is_taken(topology),
-                    Mode::Loopback => Ok(any_port_taken(topology.all_ports())),
-                })?;
+        let shared_hosts = if asked.shared_hosts { asked.masters.unwrap_or(crate::up::DEFAULT_SIZE) } else { 0 };
+        let ip_family = family.unwrap_or_default();
+        let topology = Topology { profile, ip_family, nat, shared_hosts, ..Topology::of(&dir, mode, &runtime) };
+        let topology = topology.in_free_slot(|topology| match mode {
+            Mode::Namespaces => network::is_taken(topology),
+            Mode::Loopback => Ok(any_port_taken(topology.all_ports())),
+        })?;
         let topology = topology.context(
             "no free subnet or port range for another cluster on this host; remove a cluster with `balsa dev down`",
         )?;
@@ -247,14 +252,14 @@ impl Cluster {
     /// The groups that are cut off then.
     pub fn cut(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
         names.iter().try_for_each(|name| self.check_name(name))?;
-        self.change_cuts(|groups| topology::cut(groups, names))
+        self.change_cuts(|groups| topology::cut(groups, &self.on_hosts_of(names)))
     }
 
     pub fn heal(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
         names.iter().try_for_each(|name| self.check_name(name))?;
         self.change_cuts(|groups| match names {
             [] => groups.clear(),
-            names => topology::heal(groups, names),
+            names => topology::heal(groups, &self.on_hosts_of(names)),
         })
     }
 
@@ -370,6 +375,7 @@ impl Cluster {
                 Activity::Running | Activity::Down => Ok(Started::RunsAlready),
             };
         }
+        self.boot(name)?;
         disk::mount(self, name)?;
         let dir = self.node_dir(name);
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path(name))?;

@@ -70,26 +70,34 @@ fn stop(cluster: &Cluster) -> Result<()> {
 
 /// Ends a member, and the containers that would otherwise outlive a worker.
 pub(super) fn end_member(cluster: &Cluster, name: &str) -> Result<()> {
+    if end_processes(cluster, name)? {
+        runtime::host_logs::remove_all(&cluster.data(name).path("logs")).context("removing the logs of pods")?;
+    }
+    Ok(())
+}
+
+/// Ends a member and its containers, and removes its files in /run. Returns whether it has used containerd.
+pub(super) fn end_processes(cluster: &Cluster, name: &str) -> Result<bool> {
     if let Some(process) = cluster.process(name) {
-        kill(Pid::from_raw(process.pid), Signal::SIGKILL)?;
+        kill(Pid::from_raw(process.pid), Signal::SIGKILL)
+            .or_else(|error| if process.is_alive() { Err(error) } else { Ok(()) })?;
         wait_for(&format!("{name} to exit"), Duration::from_secs(15), || Ok(!process.is_alive()))?;
     }
     let data = cluster.data(name);
     if !name.starts_with("worker-") || !data.0.exists() {
-        return Ok(());
+        return Ok(false);
     }
     if leftovers::absolute(&data.0)? != data.0 && !is_of_cluster(cluster, name) {
         eprintln!("warning: {} leads to the data of another member, whose containers stay", data.0.display());
-        return Ok(());
+        return Ok(false);
     }
     end_containers(&data.path("process/pods"))?;
     if cluster.topology.runtime == "containerd" {
         let state = data.run_dir()?;
         clean_up(&state, &data.cgroup()?);
         leftovers::remove_dir(&state)?;
-        runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
     }
-    Ok(())
+    Ok(cluster.topology.runtime == "containerd")
 }
 
 /// Whether a member's data directory holds that member's identity in this cluster.

@@ -137,7 +137,12 @@ fn is_image(file: &Path, dir: &Path) -> bool {
 
 /// Unmounts what the members have mounted, and detaches their loop devices. Other mounts stay.
 pub(super) fn unmount(dir: &Path) -> Result<()> {
-    for mount in Table::read()?.0.iter().rev() {
+    unmount_below_member(dir, dir)
+}
+
+/// The same for what is below `part`, which is the directory of the cluster or of one member.
+pub(super) fn unmount_below_member(dir: &Path, part: &Path) -> Result<()> {
+    for mount in Table::read()?.0.iter().rev().filter(|mount| mount.point.starts_with(part)) {
         let Some(rest) = in_member(&mount.point, dir) else { continue };
         let is_reserved =
             ["data/volumes", "data/containerd"].iter().any(|start| rest.starts_with(start) && rest != *start);
@@ -147,7 +152,8 @@ pub(super) fn unmount(dir: &Path) -> Result<()> {
     }
     for device in std::fs::read_dir("/sys/block").into_iter().flatten().flatten() {
         let backing = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
-        if is_image(Path::new(backing.trim_end()), dir) {
+        let backing = Path::new(backing.trim_end());
+        if backing.starts_with(part) && is_image(backing, dir) {
             let device = Path::new("/dev").join(device.file_name());
             drop(std::process::Command::new("losetup").arg("--detach").arg(device).output());
         }

@@ -11,6 +11,7 @@ pub mod accidents;
 pub mod balancer;
 pub mod blocks;
 mod cluster;
+mod crash;
 pub mod disk;
 mod down;
 mod images;
@@ -72,6 +73,9 @@ pub enum Verb {
         /// Encrypt the traffic between a new cluster's workers.
         #[arg(long)]
         encrypt_network: bool,
+        /// Run each master of a new cluster on one host with the worker of the same number. Requires root.
+        #[arg(long, conflicts_with = "nat")]
+        shared_hosts: bool,
         /// File from which a new cluster's workers read their upstream DNS servers. Defaults to /etc/resolv.conf.
         #[arg(long, value_name = "FILE")]
         resolv_conf: Option<PathBuf>,
@@ -101,7 +105,22 @@ pub enum Verb {
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
+    /// Crash the hosts of members.
+    ///
+    /// No packet leaves a host. Its members, containers, edge and tunnel processes end, and it loses its files in /run
+    /// and its network rules. `balsa dev start` boots it again.
+    #[command(after_help = "Examples:\n  balsa dev crash worker-2\n  balsa dev crash master-1 worker-3")]
+    Crash {
+        /// Members whose hosts crash.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Directory of the development cluster.
+        #[arg(long, default_value = ".balsa")]
+        dir: PathBuf,
+    },
     /// Start a member that is down and wait until it is up, or resume a paused member.
+    ///
+    /// After a crash, boots the member's host and starts all members on it.
     #[command(after_help = "Examples:\n  balsa dev start master-1")]
     Start {
         /// Member name, such as master-1 or worker-2.
@@ -206,16 +225,33 @@ pub fn run(verb: Verb) -> Result<()> {
             ip_family,
             nat,
             encrypt_network,
+            shared_hosts,
             resolv_conf,
             dir,
         } => up::up(
-            &up::Asked { masters, workers, master_disk, profile, ip_family, nat, encrypt_network, resolv_conf },
+            &up::Asked {
+                masters,
+                workers,
+                master_disk,
+                profile,
+                ip_family,
+                nat,
+                encrypt_network,
+                shared_hosts,
+                resolv_conf,
+            },
             &runtime,
             &dir,
         ),
         Verb::Status { dir, output } => status(&Cluster::open(&dir)?, output),
         Verb::Kill { name, signal, dir } => send(&dir, &name, signal),
         Verb::Start { name, dir } => start(&Cluster::open(&dir)?, &name),
+        Verb::Crash { names, dir } => {
+            let cluster = Cluster::open(&dir)?;
+            let _lock = Lock::take(&cluster.dir, lock::BRIEF)?;
+            println!("crashed: {}", cluster.crash(&names)?.join(", "));
+            Ok(())
+        }
         Verb::Cut { names, dir } => {
             let cluster = Cluster::open(&dir)?;
             let _lock = Lock::take(&cluster.dir, lock::BRIEF)?;
@@ -271,8 +307,13 @@ fn send(dir: &Path, name: &str, signal: Signal) -> Result<()> {
 fn start(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.check_name(name)?;
     let lock = Lock::take(&cluster.dir, lock::BRIEF)?;
-    let started = cluster.start(name)?;
+    let names = if cluster.is_off(name)? { cluster.on_hosts_of(&[name.into()]) } else { vec![name.into()] };
+    let started = names.iter().map(|name| cluster.start(name)).collect::<Result<Vec<_>>>()?;
     drop(lock);
+    names.iter().zip(started).try_for_each(|(name, started)| report_start(cluster, name, started))
+}
+
+fn report_start(cluster: &Cluster, name: &str, started: Started) -> Result<()> {
     match started {
         Started::RunsAlready => println!("{name} is already running"),
         Started::Resumed => println!("{name} was paused: resumed"),

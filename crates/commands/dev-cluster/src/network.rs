@@ -127,8 +127,13 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
             ip(&format!("netns del {namespace}"))?;
         }
         make_namespace(&namespace)?;
-        ip(&format!("-n {namespace} link add name eth0 type veth peer name {name} netns {switch}"))?;
-        ip(&format!("-n {switch} link set {name} master br0 up"))?;
+        let (port, own) = (topology.host_of(name), topology.hardware_address(name));
+        // The kernel removes the links of a deleted namespace later.
+        if has_port(topology, &port) {
+            drop(ip(&format!("-n {switch} link del {port}")));
+        }
+        ip(&format!("-n {namespace} link add name eth0 address {own} type veth peer name {port} netns {switch}"))?;
+        ip(&format!("-n {switch} link set {port} master br0 up"))?;
         ip(&format!("-n {namespace} addr add {}/24 dev eth0", topology.address(name)))?;
         ip(&format!("-n {namespace} link set eth0 up"))?;
         if let Some((own, machine)) =
@@ -143,6 +148,24 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
         ip(&format!("-n {namespace} route add default via {}", topology.machine()))?;
     }
     Ok(())
+}
+
+fn has_port(topology: &Topology, port: &str) -> bool {
+    ip(&format!("-n {} link show dev {port}", topology.switch())).is_ok()
+}
+
+/// From now on, no packet leaves or reaches a member's host.
+pub fn unplug(topology: &Topology, name: &str) -> Result<()> {
+    let port = topology.host_of(name);
+    match ip(&format!("-n {} link set {port} down", topology.switch())) {
+        Err(error) if has_port(topology, &port) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the namespaces of a member's host, with their rules, routes and connections.
+pub fn remove_host(topology: &Topology, name: &str) -> Result<()> {
+    [topology.namespace(name), topology.linked_namespace(name)].iter().try_for_each(|one| remove_namespace(one))
 }
 
 /// Replaces an address of a member's host, if the host has it.
@@ -164,32 +187,33 @@ pub fn namespaces(topology: &Topology) -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
+/// Ends what still runs in a namespace, and removes it if it exists.
+fn remove_namespace(namespace: &str) -> Result<()> {
+    if !exists(namespace)? {
+        return Ok(runtime::tree::remove_if_present(&namespace_path(namespace))?);
+    }
+    let started = Instant::now();
+    loop {
+        let pids = ip(&format!("netns pids {namespace}"))?;
+        let pids: Vec<i32> = pids.lines().filter_map(|line| line.trim().parse().ok()).collect();
+        if pids.is_empty() {
+            return ip(&format!("netns del {namespace}")).map(drop);
+        }
+        if started.elapsed() > Duration::from_secs(15) {
+            bail!("timed out waiting for processes {pids:?} in namespace {namespace} to exit");
+        }
+        for pid in pids {
+            if let Err(error) = kill(Pid::from_raw(pid), Signal::SIGKILL) {
+                tracing::debug!(%error, pid, "process already exited");
+            }
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// Removes every link and namespace of the cluster, and ends what still runs in them.
 pub fn remove(topology: &Topology) -> Result<()> {
-    let started = Instant::now();
-    for namespace in namespaces(topology) {
-        if exists(&namespace)? {
-            loop {
-                let pids = ip(&format!("netns pids {namespace}"))?;
-                let pids: Vec<i32> = pids.lines().filter_map(|line| line.trim().parse().ok()).collect();
-                if pids.is_empty() {
-                    break;
-                }
-                if started.elapsed() > Duration::from_secs(15) {
-                    bail!("timed out waiting for processes {pids:?} in namespace {namespace} to exit");
-                }
-                for pid in pids {
-                    if let Err(error) = kill(Pid::from_raw(pid), Signal::SIGKILL) {
-                        tracing::debug!(%error, pid, "process already exited");
-                    }
-                }
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            ip(&format!("netns del {namespace}"))?;
-        } else {
-            std::fs::remove_file(namespace_path(&namespace))?;
-        }
-    }
+    namespaces(topology).iter().try_for_each(|namespace| remove_namespace(namespace))?;
     // It goes with its other end, but not at once.
     if Path::new("/sys/class/net").join(topology.link()).exists()
         && let Err(error) = ip(&format!("link del {}", topology.link()))

@@ -33,6 +33,9 @@ pub struct Topology {
     /// Each worker has a router of this kind, which has the worker's address on the cluster's link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nat: Option<crate::nat::Nat>,
+    /// The workers up to this number run on the host of the master with the same number.
+    #[serde(default)]
+    pub shared_hosts: usize,
 }
 
 /// The IP families of pods and Services. Members always have an IPv4 address.
@@ -77,7 +80,8 @@ impl Topology {
         let digest = Sha256::digest(dir.to_string_lossy().as_bytes());
         let slot = u16::from_be_bytes([digest[0], digest[1]]) % n_slots(mode);
         let tag = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
-        Topology { mode, tag, slot, runtime: runtime.into(), profile: lan(), ip_family: IpFamily::default(), nat: None }
+        let (runtime, ip_family) = (runtime.into(), IpFamily::default());
+        Topology { mode, tag, slot, runtime, profile: lan(), ip_family, nat: None, shared_hosts: 0 }
     }
 
     /// The same plan in the first slot from this one on that is not taken; `None` when all are.
@@ -111,7 +115,22 @@ impl Topology {
         name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
     }
 
+    /// The member after which a member's host, its namespace and its port on the switch are named.
+    pub fn host_of(&self, name: &str) -> String {
+        match name.strip_prefix("worker-").and_then(|number| number.parse::<usize>().ok()) {
+            Some(number) if (1..=self.shared_hosts).contains(&number) => format!("master-{number}"),
+            _ => name.into(),
+        }
+    }
+
+    /// A host keeps it across a boot, so the other hosts' neighbour tables stay valid.
+    pub fn hardware_address(&self, name: &str) -> String {
+        let host = self.address(name).parse::<Ipv4Addr>().map_or(0, |address| address.octets()[3]);
+        format!("02:ba:15:0a:{:02x}:{host:02x}", self.slot % SLOTS_OF_SUBNETS)
+    }
+
     pub fn address(&self, name: &str) -> String {
+        let name = &self.host_of(name);
         let number = Topology::number(name);
         match self.mode {
             Mode::Loopback => "127.0.0.1".into(),
@@ -136,6 +155,7 @@ impl Topology {
 
     /// The address that a member's host gets by accident: hosts 111 to 184.
     pub fn other_address(&self, name: &str) -> String {
+        let name = &self.host_of(name);
         self.host(if name.starts_with("master-") { 110 } else { 120 } + Topology::number(name))
     }
 
@@ -208,7 +228,7 @@ impl Topology {
     }
 
     pub fn namespace(&self, name: &str) -> String {
-        format!("balsa-{}-{name}", self.tag)
+        format!("balsa-{}-{}", self.tag, self.host_of(name))
     }
 
     /// The namespace of the bridge that all members are plugged into.
@@ -323,5 +343,16 @@ mod tests {
         .assert_eq(&cut_rules(&groups));
         heal(&mut groups, &[name("worker-1"), name("master-1")]);
         assert!(groups.is_empty() && !cut_rules(&groups).contains("drop"));
+    }
+
+    #[test]
+    fn a_worker_can_share_the_host_of_its_master() {
+        let topology = Topology { shared_hosts: 2, ..Topology::of(Path::new("/a"), Mode::Namespaces, "process") };
+        let place = |name: &str| {
+            [Topology::address, Topology::other_address, Topology::namespace, Topology::hardware_address]
+                .map(|part| part(&topology, name))
+        };
+        assert_eq!(place("worker-2"), place("master-2"));
+        assert!(place("worker-3").iter().zip(place("master-3")).all(|(worker, master)| *worker != master));
     }
 }

@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 /// How long `up` waits for any one thing before it says what is wrong.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The number of masters, and of workers, if none is specified.
+pub(super) const DEFAULT_SIZE: usize = 3;
+
 /// For its owner alone: it holds a token.
 fn write_config<T: serde::Serialize>(node_dir: PathBuf, value: &T) -> Result<()> {
     DataDir(node_dir).write("config.yaml", &serde_json::to_string_pretty(value)?)
@@ -135,28 +138,22 @@ pub(super) struct Asked {
     pub(super) ip_family: Option<IpFamily>,
     pub(super) nat: Option<crate::nat::Nat>,
     pub(super) encrypt_network: bool,
+    pub(super) shared_hosts: bool,
     pub(super) resolv_conf: Option<PathBuf>,
 }
 
 pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     let &Asked {
-        masters: asked_masters,
-        workers: asked_workers,
-        master_disk,
-        ref profile,
-        ip_family,
-        nat,
-        ref resolv_conf,
-        encrypt_network,
+        masters: asked_masters, workers: asked_workers, master_disk, ref resolv_conf, encrypt_network, ..
     } = asked;
     let find = |path: &PathBuf| path.canonicalize().with_context(|| format!("--resolv-conf {}", path.display()));
     let resolv_conf = resolv_conf.as_ref().map(find).transpose()?;
-    let (masters, workers) = (asked_masters.unwrap_or(3), asked_workers.unwrap_or(3));
+    let (masters, workers) = (asked_masters.unwrap_or(DEFAULT_SIZE), asked_workers.unwrap_or(DEFAULT_SIZE));
     check_new(masters, workers).map_err(|(role, why)| anyhow::anyhow!("--{role} {why}"))?;
     let started = Instant::now();
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let _lock = Lock::take(dir, Duration::ZERO)?;
-    let cluster = Cluster::plan(dir, runtime, profile.as_deref(), ip_family, nat)?;
+    let cluster = Cluster::plan(dir, runtime, asked)?;
     let progress = Progress::start("Creating the cluster");
     // A cluster that was complete once is never initialized again, even if a master lost its disk.
     if cluster.dir.join("complete").exists() {
