@@ -191,13 +191,17 @@ impl Faults {
         loop {
             let leader = world.leader().await;
             let missing = if empties { world.missing().await } else { None };
+            let workers = pod_faults::eligible_workers(world, fault).await;
             let choosing = world.choosing.lock().await;
             if *self.stop.borrow() {
                 return Ok(None);
             }
             self.start_ended().await?;
-            let is_whole = |name: &String| !world.is_harmed(name);
-            let resolved = resolve(fault, &world.names(), &world.workers, leader.as_deref(), is_whole);
+            let hit = |names: &[String]| self.target.hit(fault.fault, names);
+            let is_whole = |name: &String| !hit(std::slice::from_ref(name)).iter().any(|one| world.is_harmed(one));
+            let resolved = workers
+                .and_then(|workers| resolve(fault, &world.names(), &workers, leader.as_deref(), is_whole))
+                .map(|members| hit(&members));
             let why_not = match (resolved, missing) {
                 (Ok(members), None) => {
                     if fault.fault.harms() {

@@ -22,7 +22,7 @@ mod world;
 
 use anyhow::{Context, Result, bail};
 use chaos::lines::{Run, WriteEnd};
-use chaos::{Fault, Planned, Report, Scenario, Verdict, schedule};
+use chaos::{Planned, Report, Scenario, Verdict, schedule};
 use clap::Subcommand;
 use cli_support::kubeconfig;
 use cli_support::output::Format;
@@ -219,6 +219,11 @@ fn harmed_by_one(dir: &Path) -> Result<File> {
     }
 }
 
+fn check_selector(field: &str, selector: Option<&str>) -> Result<()> {
+    let parsed = objects::selector::Selector::parse(selector.unwrap_or_default());
+    parsed.map(drop).map_err(|why| anyhow::anyhow!("{field}: {why}"))
+}
+
 impl Plan {
     /// Refuses what can never be done, and from now on takes a Ctrl-C for the wish to end.
     fn read(path: &Path, seed: Option<u64>) -> Result<Plan> {
@@ -235,8 +240,8 @@ impl Plan {
         let manifests = cli_support::manifests::read(&application.manifests.iter().map(beside).collect::<Vec<_>>());
         let manifests = manifests.context("application.manifests")?;
         for (i, rule) in scenario.faults.iter().enumerate() {
-            let parsed = objects::selector::Selector::parse(rule.selector.as_deref().unwrap_or_default());
-            parsed.map_err(|why| anyhow::anyhow!("faults[{i}].selector: {why}"))?;
+            check_selector(&format!("faults[{i}].selector"), rule.selector.as_deref())?;
+            check_selector(&format!("faults[{i}].except"), rule.except.as_deref())?;
         }
         let prober =
             |(i, probe)| Prober::new(probe).map(Arc::new).with_context(|| format!("application.probes[{i}].url"));
@@ -264,9 +269,7 @@ impl Plan {
         target::check_disks(&self.scenario)?;
         dev_cluster::check_new(spec.masters, spec.workers)
             .map_err(|(role, why)| anyhow::anyhow!("cluster.{role}: {why}"))?;
-        if let Some(i) =
-            self.scenario.faults.iter().position(|rule| matches!(rule.fault, Fault::Cut | Fault::ChangedAddress))
-        {
+        if let Some(i) = self.scenario.faults.iter().position(|rule| rule.fault.is_of_hosts()) {
             dev_cluster::can_have_hosts().with_context(|| {
                 let name = self.scenario.faults[i].fault.name();
                 format!("faults[{i}]: a {name} fault requires a separate network namespace for each member")
@@ -274,11 +277,12 @@ impl Plan {
         }
         let folder = Folder::create(report)?;
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
-        let is_encrypted = self.scenario.faults.iter().any(|rule| rule.fault.is_of_tunnels());
+        let is_encrypted = spec.encrypted || self.scenario.faults.iter().any(|rule| rule.fault.is_of_tunnels());
         let runtime = if self.manifests.is_empty() && !is_encrypted { "process" } else { "containerd" };
         let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", runtime];
         words.extend(["--profile", spec.profile.name()]);
         words.extend(is_encrypted.then_some("--encrypt-network"));
+        words.extend(spec.shared_hosts.then_some("--shared-hosts"));
         if self.scenario.faults.iter().any(|rule| rule.fault.needs_disk()) {
             words.extend(["--master-disk", &disk]);
         }

@@ -5,28 +5,49 @@ use crate::{api, application};
 use anyhow::{Result, bail};
 use chaos::lines::FaultLine;
 use chaos::{Fault, Planned, Target};
-use objects::json;
 use objects::views::{Node, OwnerReference, Pod, PodPhase};
+use objects::{Value, json};
 use protos::objects as pb;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Code;
 
-/// The leader, and the running pods that a `kill-pod` hits.
-pub(crate) async fn choose(world: &World, fault: &Planned) -> Result<(Option<String>, Vec<String>), String> {
-    let label_selector = world.scenario.faults[fault.rule].selector.clone().unwrap_or_default();
+/// The application's running pods that match a label selector.
+pub(crate) async fn running(world: &World, selector: &str) -> Result<Vec<Value>, String> {
     let request = pb::ListRequest {
         key: api::key("", "pods", application::namespace(world), ""),
-        label_selector,
+        label_selector: selector.into(),
         ..Default::default()
     };
-    let pods =
+    let mut pods =
         api::list(world, &request).await.map_err(|status| format!("cannot list the pods: {}", status.message()))?;
-    let is_running =
-        |pod: &Pod| pod.status().phase() == PodPhase::Running && pod.metadata().deletion_timestamp().is_none();
-    let mut names: Vec<String> = pods.iter().map(Pod::of).filter(is_running).map(|pod| pod.name().into()).collect();
+    pods.retain(|pod| {
+        let pod = Pod::of(pod);
+        pod.status().phase() == PodPhase::Running && pod.metadata().deletion_timestamp().is_none()
+    });
+    Ok(pods)
+}
+
+/// The workers that a rule's `selector` and `except` leave.
+pub(crate) async fn eligible_workers(world: &World, fault: &Planned) -> Result<Vec<String>, String> {
+    let (rule, mut workers) = (&world.scenario.faults[fault.rule], world.workers.clone());
+    for (selector, is_wanted) in [(&rule.selector, true), (&rule.except, false)] {
+        let Some(selector) = selector else { continue };
+        let pods = running(world, selector).await?;
+        workers.retain(|name| pods.iter().any(|pod| Pod::of(pod).spec().node_name() == name) == is_wanted);
+        if workers.is_empty() {
+            return Err("`selector` and `except` leave no worker".into());
+        }
+    }
+    Ok(workers)
+}
+
+/// The leader, and the running pods that a `kill-pod` hits.
+pub(crate) async fn choose(world: &World, fault: &Planned) -> Result<(Option<String>, Vec<String>), String> {
+    let selector = world.scenario.faults[fault.rule].selector.as_deref().unwrap_or_default();
+    let mut names: Vec<String> = running(world, selector).await?.iter().map(|pod| Pod::of(pod).name().into()).collect();
     if names.is_empty() {
-        return Err(format!("no running pod matches the selector {:?}", request.label_selector));
+        return Err(format!("no running pod matches the selector {selector:?}"));
     }
     if fault.target == Target::Word("pod".into()) {
         names = vec![names.swap_remove((fault.draw % names.len() as u64) as usize)];

@@ -83,6 +83,16 @@ impl Target {
         if self.sees_for_itself() {
             check_disks(scenario)?;
         }
+        if let Target::Dev(cluster) = self {
+            if scenario.cluster.shared_hosts && cluster.on_hosts_of(masters).len() == masters.len() {
+                bail!(
+                    "cluster.sharedHosts: no host has both roles; create the cluster with `balsa dev up --shared-hosts`"
+                );
+            }
+            if scenario.cluster.encrypted && !cluster.is_encrypted() {
+                bail!("cluster.encrypted: the network is not encrypted; run `balsa network encryption on`");
+            }
+        }
         for (i, rule) in scenario.faults.iter().enumerate() {
             let (fault, name) = (rule.fault, rule.fault.name());
             match self {
@@ -104,7 +114,7 @@ impl Target {
                              network namespace"
                         );
                     }
-                    if fault == Fault::ChangedAddress && !cluster.has_hosts() {
+                    if matches!(fault, Fault::ChangedAddress | Fault::Crash) && !cluster.has_hosts() {
                         bail!("faults[{i}]: {name} requires network namespaces; create the cluster as root");
                     }
                     if fault.is_of_tunnels() && !cluster.is_encrypted() {
@@ -123,6 +133,19 @@ impl Target {
             }
         }
         Ok(())
+    }
+
+    /// The members that a fault of these members hits.
+    pub(super) fn hit(&self, fault: Fault, names: &[String]) -> Vec<String> {
+        match self {
+            Target::Dev(cluster) if fault.is_of_hosts() => cluster.on_hosts_of(names),
+            // The commands for other faults may act on a member's ports alone.
+            Target::Machines(_, addresses) if fault == Fault::Crash => {
+                let hosts: Vec<&str> = names.iter().filter_map(|name| addresses.get(name)).map(|at| host(at)).collect();
+                addresses.iter().filter(|(_, at)| hosts.contains(&host(at))).map(|(name, _)| name.clone()).collect()
+            }
+            _ => names.to_vec(),
+        }
     }
 
     /// Starts members that have ended after their harm was healed, as a service manager would: on machines of
@@ -170,7 +193,10 @@ impl Target {
             }
             Target::Machines(commands, addresses) => {
                 let address = |name: &String| addresses.get(name).map_or("", String::as_str);
-                names.iter().filter_map(|name| commands.ends(fault, name, address(name))).collect()
+                commanded(fault, names, addresses)
+                    .iter()
+                    .filter_map(|name| commands.ends(fault, name, address(name)))
+                    .collect()
             }
         }
     }
@@ -194,6 +220,7 @@ impl Target {
         let cluster = match self {
             Target::Dev(cluster) => cluster,
             Target::Machines(commands, addresses) => {
+                let names = commanded(fault.fault, &names, addresses);
                 return names.iter().try_for_each(|name| commands.harm(fault, name, address_of(addresses, name)?));
             }
         };
@@ -214,6 +241,7 @@ impl Target {
             Fault::KillPod | Fault::Drain => {}
             Fault::BlockedPaths => each(&names, |name| cluster.block(name, Some(Block::DirectPaths)))?,
             Fault::BlockedRelay => each(&names, |name| cluster.block(name, Some(Block::Relays)))?,
+            Fault::Crash => drop(cluster.crash(&names)?),
             Fault::Kill => signal(Signal::SIGKILL)?,
             Fault::Stop => signal(Signal::SIGTERM)?,
             Fault::Pause => signal(Signal::SIGSTOP)?,
@@ -259,6 +287,7 @@ impl Target {
         let cluster = match self {
             Target::Dev(cluster) => cluster,
             Target::Machines(commands, addresses) => {
+                let names = commanded(fault, &names, addresses);
                 return each(&names, |name| commands.end(fault, name, address_of(addresses, name)?));
             }
         };
@@ -295,7 +324,7 @@ impl Target {
                 Ok(())
             }
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClockSkew | Fault::BitFlip | Fault::Transfer => Ok(()),
-            Fault::KillPod | Fault::Drain => Ok(()),
+            Fault::KillPod | Fault::Drain | Fault::Crash => Ok(()),
             Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => Ok(()),
         };
         let healed = each(&names, |name| heal(cluster, fault, name).with_context(|| format!("restoring {name}")));
@@ -314,6 +343,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
     let kill = format!("{} || true", dev("kill"));
     let first = match fault {
         Fault::Kill | Fault::Stop | Fault::Pause | Fault::Transfer | Fault::KillPod | Fault::Drain => vec![],
+        Fault::Crash => vec![],
         Fault::Cut | Fault::BlockedPaths | Fault::BlockedRelay => vec![dev("heal")],
         // Between two stalls it is not frozen.
         Fault::SlowDisk => vec![format!("fsfreeze --unfreeze {data} || true")],
@@ -331,7 +361,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
 fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
     match fault {
         Fault::Kill | Fault::Stop | Fault::Cut | Fault::SlowDisk | Fault::FullDisk | Fault::Transfer => {}
-        Fault::KillPod | Fault::Drain | Fault::BlockedPaths | Fault::BlockedRelay => {}
+        Fault::KillPod | Fault::Drain | Fault::BlockedPaths | Fault::BlockedRelay | Fault::Crash => {}
         Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => {
             accidents::revert(cluster, fault, name)?
         }
@@ -361,6 +391,18 @@ pub(super) fn kill_if_it_runs(cluster: &Cluster, name: &str) -> Result<()> {
         Some(Err(error)) if cluster.runs(name) => Err(error),
         Some(Ok(_) | Err(_)) | None => Ok(()),
     }
+}
+
+/// A master's address has a port, and a worker's has none.
+fn host(address: &str) -> &str {
+    if address.parse::<std::net::IpAddr>().is_ok() { address } else { member::config::host_of(address) }
+}
+
+/// The members for which an operator's command runs. A host with both roles crashes and boots once.
+fn commanded(fault: Fault, names: &[String], addresses: &BTreeMap<String, String>) -> Vec<String> {
+    let mut hosts = std::collections::BTreeSet::new();
+    let mut is_first = |name: &String| addresses.get(name).is_none_or(|address| hosts.insert(host(address)));
+    names.iter().filter(|name| fault != Fault::Crash || is_first(name)).cloned().collect()
 }
 
 fn address_of<'a>(addresses: &'a BTreeMap<String, String>, name: &str) -> Result<&'a str> {
@@ -428,5 +470,18 @@ mod tests {
     fn whoever_ends_of_storage_is_known_by_the_last_words() {
         let ended = ["x cause=disk-full\nerror: x", "x cause=storage", "x cause=diverged", "panicked", "killed"];
         assert_eq!(ended.map(ended_of_storage), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_crash_takes_both_members_of_a_host_with_one_command() {
+        let members = [("m1", "10.0.0.1:6443"), ("m2", "[fd00::2]:6443"), ("w1", "10.0.0.1"), ("w2", "fd00::2")];
+        let addresses = BTreeMap::from(members.map(|(name, address)| (name.to_string(), address.to_string())));
+        let target = Target::Machines(Commands::default(), addresses.clone());
+        assert_eq!(target.hit(Fault::Kill, &["w1".into()]), ["w1"]);
+        for [master, worker] in [["m1", "w1"], ["m2", "w2"]] {
+            let hit = target.hit(Fault::Crash, &[worker.into()]);
+            assert_eq!(hit, [master, worker]);
+            assert_eq!(commanded(Fault::Crash, &hit, &addresses), [master]);
+        }
     }
 }

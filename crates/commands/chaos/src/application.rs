@@ -143,13 +143,21 @@ pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
         let is_one_of = |words: &[&str]| matches!(&rule.target, Target::Word(word) if words.contains(&word.as_str()));
         let is_of_masters = is_one_of(&["leader", "follower", "master", "masters"])
             || matches!(rule.target, Target::Any(Choice { of: Group::Masters | Group::Followers, .. }));
+        let is_among_workers =
+            is_one_of(&["worker"]) || matches!(rule.target, Target::Any(Choice { of: Group::Workers, .. }));
+        let can_select = is_among_workers && scenario.application.is_some();
         let problem = match rule.fault {
             Fault::KillPod if scenario.application.is_none() => "fault: kill-pod requires an `application` section",
             Fault::KillPod if !is_one_of(&["pod", "pods"]) => {
                 "target: must be `pod` (one, at random) or `pods` (all) for kill-pod"
             }
             Fault::Drain if is_of_masters => "target: only workers can be drained",
-            fault if fault != Fault::KillPod && rule.selector.is_some() => "selector: allowed only for kill-pod",
+            fault if fault != Fault::KillPod && rule.selector.is_some() && !can_select => {
+                "selector: requires kill-pod, or an `application` section and a target that chooses among workers"
+            }
+            _ if rule.except.is_some() && !can_select => {
+                "except: requires an `application` section and a target that chooses among workers"
+            }
             _ => continue,
         };
         return Err(format!("faults[{i}].{problem}"));
@@ -240,6 +248,7 @@ pub(crate) mod tests {
             ("fault: kill-pod, target: worker", "application: {}", "faults[0].target"),
             ("fault: drain, target: leader", "", "faults[0].target"),
             ("fault: kill, target: worker, selector: a=b", "", "faults[0].selector"),
+            ("fault: crash, target: leader, except: a=b", "application: {}", "faults[0].except"),
             ("fault: drain, target: worker", "limits: {failedRequests: 1}", "limits.failedRequests"),
             (
                 "fault: drain, target: worker",

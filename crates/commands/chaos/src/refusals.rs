@@ -141,8 +141,11 @@ fn check_invariants(scenario: &Scenario) -> Result<(), String> {
 }
 
 /// Whether a fault of this rule may cost the leader. One that hands over is not lost.
-fn may_unseat(rule: &Rule) -> bool {
+fn may_unseat(scenario: &Scenario, rule: &Rule) -> bool {
+    let takes_masters = scenario.cluster.shared_hosts && rule.fault.is_of_hosts();
     let spares = match &rule.target {
+        Target::Word(word) if takes_masters && word.starts_with("worker") => false,
+        Target::Any(Choice { of: Group::Workers, .. }) => !takes_masters,
         Target::Word(word) => ["follower", "worker", "workers"].contains(&word.as_str()),
         Target::Any(Choice { of, .. }) => *of != Group::Masters,
     };
@@ -152,7 +155,7 @@ fn may_unseat(rule: &Rule) -> bool {
 /// Limits of what would never be measured.
 fn check_limits(scenario: &Scenario) -> Result<(), String> {
     let (limits, work) = (&scenario.limits, &scenario.workload);
-    let has_failovers = scenario.faults.iter().any(may_unseat);
+    let has_failovers = scenario.faults.iter().any(|rule| may_unseat(scenario, rule));
     let named = [
         ("failoverP50", limits.failover_p50, work.writes, "writes"),
         ("failoverP99", limits.failover_p99, work.writes, "writes"),

@@ -45,6 +45,10 @@ pub struct ClusterSpec {
     pub workers: usize,
     /// The masters' timing profile.
     pub profile: Profile,
+    /// Each master shares its host with a worker.
+    pub shared_hosts: bool,
+    /// The traffic between workers is encrypted.
+    pub encrypted: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +72,7 @@ impl Profile {
 
 impl Default for ClusterSpec {
     fn default() -> ClusterSpec {
-        ClusterSpec { masters: 3, workers: 0, profile: Profile::Lan }
+        ClusterSpec { masters: 3, workers: 0, profile: Profile::Lan, shared_hosts: false, encrypted: false }
     }
 }
 
@@ -97,9 +101,12 @@ pub struct Rule {
     /// `bit-flip`: how many bits.
     #[serde(default)]
     pub bits: Option<u32>,
-    /// `kill-pod`: a label selector for the application's pods.
+    /// A label selector for the application's pods. `kill-pod` hits such a pod, and other faults a worker that runs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
+    /// A label selector. The fault spares the workers that run such a pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub except: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -145,11 +152,13 @@ pub enum Fault {
     BlockedPaths,
     /// A member's relay, and its connections to relays, fall silent.
     BlockedRelay,
+    /// A host dies with all its members and pods, and sends no packet; reverted by a boot.
+    Crash,
 }
 
 impl Fault {
     /// The faults of members.
-    pub const ALL: [Fault; 17] = [
+    pub const ALL: [Fault; 18] = [
         Fault::Kill,
         Fault::Stop,
         Fault::Pause,
@@ -167,6 +176,7 @@ impl Fault {
         Fault::ChangedAddress,
         Fault::BlockedPaths,
         Fault::BlockedRelay,
+        Fault::Crash,
     ];
 
     pub fn name(self) -> &'static str {
@@ -190,7 +200,13 @@ impl Fault {
             Fault::ChangedAddress => "changed-address",
             Fault::BlockedPaths => "blocked-paths",
             Fault::BlockedRelay => "blocked-relay",
+            Fault::Crash => "crash",
         }
+    }
+
+    /// Whether it hits all members on a host.
+    pub fn is_of_hosts(self) -> bool {
+        matches!(self, Fault::Crash | Fault::Cut | Fault::ChangedAddress)
     }
 
     /// Whether it is an operator's accident, which only a development cluster can have.
@@ -230,7 +246,7 @@ impl Fault {
 
     /// Whether nobody can reach the member while it lasts, or it can reach nobody.
     pub fn takes_away(self) -> bool {
-        matches!(self, Fault::Kill | Fault::Stop | Fault::Pause | Fault::Cut | Fault::PowerCut)
+        matches!(self, Fault::Kill | Fault::Stop | Fault::Pause | Fault::Cut | Fault::PowerCut | Fault::Crash)
     }
 
     /// Whether a master that meets the harm ends of it. One that does not has not met it.
