@@ -7,7 +7,6 @@ use super::world::World;
 use chaos::lines::FaultLine;
 use chaos::schedule::resolve;
 use chaos::{End, Fault, Planned, Start};
-use protos::cluster::StatusResponse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,8 @@ const ELECTION_MAX: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 /// Who is taken away is seen to be gone within this: several times what a follower takes to know that it hears nobody.
 const FELT_MAX: Duration = Duration::from_secs(5);
+/// Three status requests in a row time out within this.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Faults {
     pub(super) world: Arc<World>,
@@ -255,18 +256,14 @@ impl Faults {
     /// Waits until each master that an operator's command was to take away is seen to be gone: a command that does nothing
     /// succeeds as well. One that is cut off from its peers alone answers, and knows of no leader, or of another.
     async fn felt(&self, line: &FaultLine) -> Result<(), String> {
-        let is_gone = |status: Option<StatusResponse>| {
-            let leader = status.map(|status| status.leader).filter(|leader| !leader.is_empty());
-            leader.is_none() || line.leader.is_some() && leader != line.leader
-        };
-        let never = self.seen(line, FELT_MAX, is_gone).await;
+        let never = self.seen(line, FELT_MAX, |reply| shows_loss(reply, line.leader.as_deref())).await;
         never.map_err(|names| format!("the fault had no effect on {names} within {}", what_of_it(line, FELT_MAX)))
     }
 
     /// And until each answers again that another was to give back, or the next fault would take one more.
     async fn back(&self, line: &FaultLine) -> Result<(), String> {
         let patience = Duration::from_millis(self.world.scenario.limits.converges.0);
-        let never = self.seen(line, patience, |status| status.is_some()).await;
+        let never = self.seen(line, patience, |reply| matches!(reply, Reply::Leader(_))).await;
         never.map_err(|names| {
             format!("the fault was not reverted: {names} did not respond within {}", what_of_it(line, patience))
         })
@@ -274,21 +271,25 @@ impl Faults {
 
     /// Waits until this has been so of each master that a fault takes away by an operator's command; the names of those
     /// of whom it has not. A development cluster's are ended and started by this process itself, which knows.
-    async fn seen(
-        &self,
-        line: &FaultLine,
-        patience: Duration,
-        is_so: impl Fn(Option<StatusResponse>) -> bool,
-    ) -> Result<(), String> {
+    async fn seen(&self, line: &FaultLine, patience: Duration, is_so: impl Fn(&Reply) -> bool) -> Result<(), String> {
         if !line.planned.fault.takes_away() || self.target.sees_for_itself() {
             return Ok(());
         }
         let world = &self.world;
         let mut left: BTreeSet<&String> = line.members.iter().filter(|name| !world.workers.contains(name)).collect();
         let look = async {
+            let mut heard = vec![Instant::now(); world.masters.len()];
             while !left.is_empty() {
-                for (master, status) in world.masters.iter().zip(world.statuses().await) {
-                    if is_so(status) {
+                for ((master, heard), status) in world.masters.iter().zip(&mut heard).zip(world.replies().await) {
+                    let reply = match status {
+                        Some(Ok(status)) => {
+                            *heard = Instant::now();
+                            Reply::Leader(status.leader)
+                        }
+                        Some(Err(status)) if is_refusal(&status) => Reply::Refused,
+                        Some(Err(_)) | None => Reply::NoneFor(heard.elapsed()),
+                    };
+                    if is_so(&reply) {
                         left.remove(&master.name);
                     }
                 }
@@ -328,6 +329,33 @@ impl Faults {
     }
 }
 
+/// What came of a status request to a master.
+enum Reply {
+    /// The leader that it knows, or an empty name.
+    Leader(String),
+    Refused,
+    /// No request has succeeded for so long.
+    NoneFor(Duration),
+}
+
+fn is_refusal(status: &tonic::Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.any(|error| {
+        error
+            .downcast_ref::<std::io::Error>()
+            .is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    })
+}
+
+/// Whether a reply proves that a master was taken away. A single slow reply does not.
+fn shows_loss(reply: &Reply, earlier_leader: Option<&str>) -> bool {
+    match reply {
+        Reply::Leader(leader) => leader.is_empty() || earlier_leader.is_some_and(|earlier| earlier != leader),
+        Reply::Refused => true,
+        Reply::NoneFor(silence) => *silence >= SILENCE_MIN,
+    }
+}
+
 fn what_of_it(line: &FaultLine, patience: Duration) -> String {
     let (seconds, fault) = (patience.as_secs(), line.planned.fault.name());
     format!("{seconds} s; check the commands for {fault:?} in the --commands file")
@@ -339,4 +367,29 @@ fn story(line: &FaultLine) -> String {
     let was = was.map(|leader| format!(" (leader: {leader})")).unwrap_or_default();
     let seconds = line.begun_us as f64 / 1e6;
     format!("{seconds:>8.1} s  fault {}: {fault} {}{was}", line.planned.n, line.members.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_slow_reply_does_not_show_that_a_fault_had_an_effect() {
+        let silent = |ms| Reply::NoneFor(Duration::from_millis(ms));
+        for reply in [silent(700), silent(1_500), Reply::Leader("m1".into())] {
+            assert!(!shows_loss(&reply, Some("m1")));
+        }
+        for reply in [silent(2_100), Reply::Refused, Reply::Leader(String::new()), Reply::Leader("m2".into())] {
+            assert!(shows_loss(&reply, Some("m1")));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_told_from_other_errors() {
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let channel = tonic::transport::Endpoint::new(format!("http://{closed}")).unwrap().connect_lazy();
+        let mut client = protos::cluster::cluster_client::ClusterClient::new(channel);
+        assert!(is_refusal(&client.status(protos::cluster::StatusRequest {}).await.unwrap_err()));
+        assert!(!is_refusal(&tonic::Status::unavailable("overloaded")));
+    }
 }

@@ -277,11 +277,16 @@ impl World {
 
     /// What every master says of itself and the group; `None` of one that says nothing.
     pub(super) async fn statuses(&self) -> Vec<Option<pb::StatusResponse>> {
+        self.replies().await.into_iter().map(|reply| reply?.ok()).collect()
+    }
+
+    /// The same with the errors; `None` after a timeout.
+    pub(super) async fn replies(&self) -> Vec<Option<tonic::Result<pb::StatusResponse>>> {
         let ask = |master: &Master| {
             let mut client = ClusterClient::new(master.channel.clone());
             async move {
                 let asked = client.status(pb::StatusRequest {});
-                tokio::time::timeout(STATUS_PATIENCE, asked).await.ok()?.ok().map(tonic::Response::into_inner)
+                Some(tokio::time::timeout(STATUS_PATIENCE, asked).await.ok()?.map(tonic::Response::into_inner))
             }
         };
         futures::future::join_all(self.masters.iter().map(ask)).await
