@@ -15,6 +15,7 @@ mod faults;
 mod folder;
 mod pod_faults;
 mod probes;
+mod sources;
 mod target;
 mod tenant;
 mod watchers;
@@ -242,6 +243,10 @@ impl Plan {
         for (i, rule) in scenario.faults.iter().enumerate() {
             check_selector(&format!("faults[{i}].selector"), rule.selector.as_deref())?;
             check_selector(&format!("faults[{i}].except"), rule.except.as_deref())?;
+        }
+        for (i, probe) in application.probes.iter().enumerate() {
+            check_selector(&format!("application.probes[{i}].from"), probe.from.as_deref())?;
+            check_selector(&format!("application.probes[{i}].via"), probe.via.as_deref())?;
         }
         let prober =
             |(i, probe)| Prober::new(probe).map(Arc::new).with_context(|| format!("application.probes[{i}].url"));

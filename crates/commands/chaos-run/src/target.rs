@@ -83,6 +83,10 @@ impl Target {
         if self.sees_for_itself() {
             check_disks(scenario)?;
         }
+        let mut probes = scenario.application.iter().flat_map(|application| &application.probes);
+        if let Some(i) = probes.position(|probe| probe.from.is_some()).filter(|_| !self.has_containers()) {
+            bail!("application.probes[{i}].from: requires a development cluster with containerd; remove `from`");
+        }
         if let Target::Dev(cluster) = self {
             if scenario.cluster.shared_hosts && cluster.on_hosts_of(masters).len() == masters.len() {
                 bail!(
@@ -175,6 +179,11 @@ impl Target {
     /// Whether it knows by itself that a member was taken away: it did that, and to a process of its own.
     pub(super) fn sees_for_itself(&self) -> bool {
         matches!(self, Target::Dev(_))
+    }
+
+    /// Whether the pods are containers on this host.
+    pub(super) fn has_containers(&self) -> bool {
+        matches!(self, Target::Dev(cluster) if cluster.has_containers())
     }
 
     /// Of these, who has ended; `None` where that cannot be known.

@@ -11,6 +11,8 @@ use std::path::PathBuf;
 const RATE_MAX: u32 = 200;
 const PROBES_MAX: usize = 16;
 const TIMEOUT_MAX: Millis = Millis(10_000);
+/// A successful request is slow if it takes longer than this.
+pub(crate) const SLOW_US: u64 = 500_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -41,6 +43,15 @@ pub struct Probe {
     /// Connect to the addresses of this Ingress instead of resolving the URL's host.
     #[serde(default)]
     pub ingress: Option<String>,
+    /// Connect to this Service instead: to its load balancer's addresses, or with `from` to its cluster IPs.
+    #[serde(default)]
+    pub service: Option<String>,
+    /// A label selector. The requests leave from the network namespaces of these pods.
+    #[serde(default)]
+    pub from: Option<String>,
+    /// A label selector. Of the Ingress's addresses, only those of the nodes that run these pods are used.
+    #[serde(default)]
+    pub via: Option<String>,
     /// Requests per second.
     #[serde(default = "default_rate")]
     pub rate: u32,
@@ -100,6 +111,9 @@ pub struct Summary {
     pub name: String,
     pub requests: usize,
     pub failed: usize,
+    /// Successful, but after more than 500 ms.
+    #[serde(default)]
+    pub slow: usize,
     /// Of the successful requests.
     pub latency: Option<crate::Percentiles>,
     /// How often each error occurred.
@@ -121,6 +135,15 @@ pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
             || probes[..i].iter().any(|other| other.name == probe.name)
         {
             return Err(format!("application.probes[{i}].name: must be unique, printable and not empty"));
+        }
+        if probe.ingress.is_some() && probe.service.is_some() {
+            return Err(format!("application.probes[{i}].service: not allowed with `ingress`; use two probes"));
+        }
+        if probe.from.is_some() && probe.ingress.is_none() && probe.service.is_none() {
+            return Err(format!("application.probes[{i}].from: requires `service` or `ingress`"));
+        }
+        if probe.via.is_some() && probe.ingress.is_none() {
+            return Err(format!("application.probes[{i}].via: requires `ingress`"));
         }
         if !(1..=RATE_MAX).contains(&probe.rate) {
             return Err(format!("application.probes[{i}].rate: must be between 1 and {RATE_MAX}"));
@@ -177,6 +200,7 @@ fn summarize(name: &str, events: &[Event]) -> Summary {
             _ => {}
         }
     }
+    summary.slow = times.iter().filter(|us| **us > SLOW_US).count();
     Summary { requests: summary.failed + times.len(), latency: crate::Percentiles::of(times), ..summary }
 }
 
@@ -216,7 +240,7 @@ pub(crate) mod tests {
         ))
     }
 
-    /// A run in which 2 of 100 requests failed.
+    /// A run in which 2 of 100 requests failed, and one was slow.
     pub(crate) fn judged(limit: &str) -> (Report, Run, Vec<Event>) {
         let rest =
             format!("application: {{probes: [{{name: web, url: 'http://a/'}}]}}, limits: {{failedRequests: {limit}}}");
@@ -224,7 +248,7 @@ pub(crate) mod tests {
         let request = |i: u64| Event::Request {
             probe: "web".into(),
             at_us: i * 1000,
-            took_us: 500,
+            took_us: if i == 99 { 1_000_000 } else { 500 },
             error: (i < 2).then(|| "<script>".into()),
         };
         let (run, events) = (Run { timeline_lines: 100, ..Run::default() }, (0..100).map(request).collect::<Vec<_>>());
@@ -254,6 +278,16 @@ pub(crate) mod tests {
                 "fault: drain, target: worker",
                 "application: {probes: [{name: a, url: b, rate: 0}]}",
                 "application.probes[0].rate",
+            ),
+            (
+                "fault: drain, target: worker",
+                "application: {probes: [{name: a, url: b, from: a=b}]}",
+                "application.probes[0].from",
+            ),
+            (
+                "fault: drain, target: worker",
+                "application: {probes: [{name: a, url: b, service: c, via: a=b}]}",
+                "application.probes[0].via",
             ),
         ] {
             let error = scenario(fault, rest).unwrap_err();

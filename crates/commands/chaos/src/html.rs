@@ -1,6 +1,6 @@
 //! report.html: the result and the timeline of a run, in one file without scripts or external resources.
 
-use crate::application::Event;
+use crate::application::{Event, SLOW_US};
 use crate::lines::{FaultLine, Line, Run, WriteEnd};
 use crate::verdict::{Report, Verdict, printable};
 use std::collections::BTreeMap;
@@ -70,12 +70,19 @@ impl Timeline {
         self.y += 12.0;
     }
 
-    /// The slowest successful request of each interval, from 0.1 ms to 10 s on a logarithmic scale, and the failures.
+    /// The slowest successful request of each interval, from 0.1 ms to 10 s on a logarithmic scale, and the failed and
+    /// slow ones.
     fn requests(&mut self, label: &str, requests: &[Request]) {
-        let mut buckets = [(0, 0_usize); BUCKETS];
+        let mut buckets = [(0, 0_usize, 0_usize); BUCKETS];
         for (at_us, took_us, failed) in requests.iter().filter(|(at_us, ..)| *at_us >= self.start_us) {
-            let (slowest, n_failed) = &mut buckets[((self.share(*at_us) * BUCKETS as f64) as usize).min(BUCKETS - 1)];
-            if *failed { *n_failed += 1 } else { *slowest = (*slowest).max(*took_us) }
+            let (slowest, n_failed, n_slow) =
+                &mut buckets[((self.share(*at_us) * BUCKETS as f64) as usize).min(BUCKETS - 1)];
+            if *failed {
+                *n_failed += 1
+            } else {
+                *slowest = (*slowest).max(*took_us)
+            }
+            *n_slow += usize::from(!failed && *took_us > SLOW_US);
         }
         let (bottom, step) = (self.y + CHART, self.length_us / BUCKETS as u64);
         let height = |us: u64| CHART * (((us.max(1) as f64).log10() - 2.0) / 5.0).clamp(0.02, 1.0);
@@ -85,7 +92,8 @@ impl Timeline {
             self.text((LEFT - 8.0, bottom - height(us) + 4.0), "end", name);
         }
         self.text((LEFT - 8.0, bottom + 14.0), "end", "failed");
-        for (i, (slowest, n_failed)) in buckets.into_iter().enumerate() {
+        self.text((LEFT - 8.0, bottom + 28.0), "end", "slow");
+        for (i, (slowest, n_failed, n_slow)) in buckets.into_iter().enumerate() {
             let from = self.start_us + i as u64 * step;
             if slowest > 0 {
                 let title = format!("slowest: {:.1} ms", slowest as f64 / 1e3);
@@ -94,8 +102,11 @@ impl Timeline {
             if n_failed > 0 {
                 self.bar("failed", (from, from + step), (bottom + 4.0, 12.0), &format!("{n_failed} failed"));
             }
+            if n_slow > 0 {
+                self.bar("slow", (from, from + step), (bottom + 18.0, 12.0), &format!("{n_slow} slow"));
+            }
         }
-        self.y = bottom + 36.0;
+        self.y = bottom + 50.0;
     }
 
     fn finish(mut self, faults: &[&FaultLine]) -> String {
@@ -176,7 +187,7 @@ pub fn document(report: &Report, run: &Run, faults: &[FaultLine], lines: &[Line]
     let probes = report.probes.iter().map(|probe| {
         let [p50, p99] =
             probe.latency.as_ref().map_or([0.0; 2], |all| [all.p50_ms, all.p99_ms]).map(|ms| format!("{ms:.1} ms"));
-        vec![probe.name.clone(), probe.requests.to_string(), probe.failed.to_string(), p50, p99]
+        vec![probe.name.clone(), probe.requests.to_string(), probe.failed.to_string(), probe.slow.to_string(), p50, p99]
     });
     let errors = report
         .probes
@@ -204,8 +215,8 @@ pub fn document(report: &Report, run: &Run, faults: &[FaultLine], lines: &[Line]
         ),
         table("Violations", &["Invariant", "Finding"], violations),
         table("Missing evidence", &["Reason"], report.inconclusive.iter().map(|why| vec![why.clone()])),
-        table("Application", &["Probe", "Requests", "Failed", "Median", "99th percentile"], probes),
-        "<h2>Timeline</h2><p>Each blue bar is the slowest successful request of its interval. Shading marks a fault.</p>\n".into(),
+        table("Application", &["Probe", "Requests", "Failed", "Slow", "Median", "99th percentile"], probes),
+        "<h2>Timeline</h2><p>Each blue bar is the slowest successful request of its interval. A slow request took over 500 ms. Shading marks a fault.</p>\n".into(),
         timeline(run, &begun, lines, events),
         table("Failed requests", &["Probe", "Count", "Error"], errors),
         format!("<h2>Summary</h2><pre>{}</pre>\n", report.text().lines().map(|line| escape(line) + "\n").collect::<String>()),
@@ -223,6 +234,7 @@ mod tests {
         let page = super::document(&report, &run, &[], &[], &events);
         assert!(page.contains("<h1>&lt;b&gt;&amp;: <span class=\"violated\">"));
         assert!(page.contains("<td>&lt;script&gt;</td>") && page.contains("<title>2 failed</title>"));
+        assert!(page.contains("<title>1 slow</title>") && page.contains("<td>100</td><td>2</td><td>1</td>"));
         assert!(!page.contains("<script") && !page.contains("<b>"));
     }
 }

@@ -58,8 +58,9 @@ impl Report {
             ));
         }
         for probe in &self.probes {
+            let slow = if probe.slow > 0 { format!(", {} took over 500 ms", probe.slow) } else { String::new() };
             text.push_str(&format!(
-                "  probe    {}: {} of {} requests failed\n",
+                "  probe    {}: {} of {} requests failed{slow}\n",
                 probe.name, probe.failed, probe.requests
             ));
         }

@@ -4,7 +4,7 @@ use super::disk;
 use super::leftovers;
 use super::network;
 use super::readiness::Activity;
-use super::topology::{self, IpFamily, Mode, Topology};
+use super::topology::{self, Mode, Topology};
 use anyhow::{Context, Result, bail};
 use member::files::{BOOT_ID, DataDir};
 use nix::sys::signal::{Signal, kill};
@@ -247,6 +247,10 @@ impl Cluster {
     /// Whether members are hosts of their own, and so can be cut off.
     pub fn has_hosts(&self) -> bool {
         self.topology.mode == Mode::Namespaces
+    }
+
+    pub fn has_containers(&self) -> bool {
+        self.topology.runtime == "containerd"
     }
 
     /// The groups that are cut off then.
