@@ -27,7 +27,7 @@ async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
 ) -> Result<T, Status> {
     let started = Instant::now();
     loop {
-        let sent = tokio::time::timeout(ATTEMPT_MAX, send(objects_client(world.any_master().channel.clone()))).await;
+        let sent = tokio::time::timeout(ATTEMPT_MAX, send(objects_client(world.any_master().channel()))).await;
         match sent.unwrap_or_else(|_| Err(Status::unavailable("no response"))) {
             // A disruption budget's rejection is a result, not a reason to try another master.
             Err(status)

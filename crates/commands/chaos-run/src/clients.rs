@@ -108,8 +108,8 @@ async fn send_until_known(world: &World, sender: Sender<'_>, request: Request) -
     loop {
         told.tried_us = world.recorder.now_us();
         let channel = match sender {
-            Sender::Run => world.any_master().channel.clone(),
-            Sender::Load { .. } => world.any_master().load.clone(),
+            Sender::Run => world.any_master().channel(),
+            Sender::Load { .. } => world.any_master().load(),
         };
         let meaning = match timeout(TRY_MAX, request.send(channel)).await {
             Ok(Ok(answer)) => {
@@ -344,7 +344,7 @@ pub(super) async fn readers(world: Arc<World>, stop: watch::Receiver<bool>) {
         let world = world.clone();
         async move {
             let invoked_us = world.recorder.now_us();
-            let mut client = objects_client(world.any_master().load.clone());
+            let mut client = objects_client(world.any_master().load());
             // A read that fails shows nothing, and so nothing can be wrong with it; it is counted.
             match timeout(TRY_MAX, client.list(list_request(&world, false))).await {
                 Ok(Ok(list)) => {
@@ -506,7 +506,7 @@ pub(super) async fn missing_replicas(world: &World) -> Option<String> {
         return None;
     }
     let request = pb::GetRequest { key: Some(world.key("apps", "deployments", "steady")), ..pb::GetRequest::default() };
-    let mut client = objects_client(world.any_master().channel.clone());
+    let mut client = objects_client(world.any_master().channel());
     let found = match timeout(TRY_MAX, client.get(request)).await {
         Ok(Ok(found)) => found.into_inner(),
         Ok(Err(status)) => return Some(format!("cannot read the Deployment: {}", status.message())),

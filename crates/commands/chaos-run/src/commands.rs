@@ -125,12 +125,14 @@ fn again_and_again(tries: u32, between: Duration, mut one: impl FnMut() -> Resul
 /// Runs a command in a process group of its own, so that a Ctrl-C does not reach it and its deadline ends all of
 /// it.
 fn shell(command: &str, patience: Duration) -> Result<()> {
+    run(Command::new("sh").arg("-c").arg(command), patience)
+}
+
+pub(super) fn run(command: &mut Command, patience: Duration) -> Result<()> {
     // No pipe, which would stay open for as long as a member does that the command has started.
     let mut said =
         File::from(memfd_create("said", MFdFlags::MFD_CLOEXEC).context("creating a buffer for the command's stderr")?);
-    let mut child = Command::new("sh")
-        .arg("-c")
-        .arg(command)
+    let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(said.try_clone()?)

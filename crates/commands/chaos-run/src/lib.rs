@@ -17,6 +17,7 @@ mod pod_faults;
 mod probes;
 mod sources;
 mod target;
+mod tasks;
 mod tenant;
 mod watchers;
 mod world;
@@ -41,6 +42,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use stdx::Rng;
 use target::Target;
+use tasks::Shell;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -184,6 +186,7 @@ fn show(report: &Report, output: Format) -> Result<()> {
 
 struct Plan {
     scenario: Scenario,
+    path: PathBuf,
     text: String,
     seed: u64,
     planned: Vec<Planned>,
@@ -192,6 +195,13 @@ struct Plan {
     runtime: Runtime,
     /// True once the run is to end early.
     stop: Arc<watch::Sender<bool>>,
+}
+
+/// What a run acts through, besides the API.
+struct Stage {
+    target: Arc<Target>,
+    reach: tenant::Reach,
+    shell: Shell,
 }
 
 /// `balsa dev …`, whose words go to standard error: standard output is the report's. It has a process group of its
@@ -253,7 +263,7 @@ impl Plan {
         let probers = application.probes.iter().enumerate().map(prober).collect::<Result<_>>()?;
         let runtime = cli_support::multi_thread("chaos", 2)?;
         let stop = until_interrupted(&runtime)?;
-        Ok(Plan { scenario, text, seed, planned, manifests, probers, runtime, stop })
+        Ok(Plan { scenario, path: path.into(), text, seed, planned, manifests, probers, runtime, stop })
     }
 
     fn on_dev(&self, dir: &Path, report: &Path) -> Result<()> {
@@ -283,7 +293,9 @@ impl Plan {
         let folder = Folder::create(report)?;
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
         let is_encrypted = spec.encrypted || self.scenario.faults.iter().any(|rule| rule.fault.is_of_tunnels());
-        let runtime = if self.manifests.is_empty() && !is_encrypted { "process" } else { "containerd" };
+        let has_setup = self.scenario.application.as_ref().is_some_and(|application| application.setup.is_some());
+        let needs_containers = !self.manifests.is_empty() || has_setup || is_encrypted;
+        let runtime = if needs_containers { "containerd" } else { "process" };
         let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", runtime];
         words.extend(["--profile", spec.profile.name()]);
         words.extend(is_encrypted.then_some("--encrypt-network"));
@@ -342,10 +354,7 @@ impl Plan {
         }
         let folder = Folder::create(report)?;
         let recorder = folder.begin(&self.text, &self.planned, self.stop.clone())?;
-        let connected = members.masters.iter().map(|(name, address)| {
-            let (channel, load) = (world::connect(&access, address)?, world::connect(&access, address)?);
-            Ok(Master { name: name.clone(), channel, load })
-        });
+        let connected = members.masters.iter().map(|(name, address)| Master::new(name, address, &access));
         let entered = self.runtime.enter();
         let masters = connected.collect::<Result<Vec<Master>>>()?;
         drop(entered);
@@ -373,7 +382,10 @@ impl Plan {
                 .process_ids
                 .extend(members.masters.keys().filter_map(|name| Some((name.clone(), cluster.process_id(name)?))));
         }
-        let played = self.runtime.block_on(self.play(&world, (target, &reach), &mut run, &kubectl));
+        let stage = Stage { target: Arc::new(target), reach, shell: Shell::new(&self.path, kubeconfig, report)? };
+        let following = self.runtime.spawn(world.clone().follow_kubeconfig(kubeconfig.into(), access));
+        let played = self.runtime.block_on(self.play(&world, &stage, &mut run, &kubectl));
+        following.abort();
         run.unsent = world.unsent.load(Ordering::Relaxed);
         run.reads_failed = world.reads_failed.load(Ordering::Relaxed);
         run.read_error = world.read_error.lock().take();
@@ -393,13 +405,7 @@ impl Plan {
     }
 
     /// What was made is removed whatever comes of the rest; with `kubectl`, by hand.
-    async fn play(
-        &self,
-        world: &Arc<World>,
-        target: (Target, &tenant::Reach),
-        run: &mut Run,
-        kubectl: &str,
-    ) -> Result<()> {
+    async fn play(&self, world: &Arc<World>, stage: &Stage, run: &mut Run, kubectl: &str) -> Result<()> {
         if let Err(missing) = world.until_whole(WHOLE_AT_FIRST_MAX).await {
             bail!(
                 "no faults were injected because the cluster is not healthy: {missing}; run `balsa status` to check \
@@ -427,12 +433,7 @@ impl Plan {
                 bail!("cannot create {namespace}: {}", why.unwrap_or(format!("{end:?}")));
             }
         }
-        let mut created = Vec::new();
-        let played = match application::deploy(world, &self.manifests, &mut created).await {
-            Ok(()) => self.work_and_faults(world, target, run, &created).await,
-            failed => failed,
-        };
-        let played = played.and(application::remove(world, &created).await);
+        let played = self.with_application(world, stage, run).await;
         match clients::clean_up(world).await {
             Ok(()) => world.recorder.is_gone(&namespace),
             Err(error) => {
@@ -443,10 +444,32 @@ impl Plan {
         played
     }
 
+    /// Sets the application up, injects the faults, and removes it.
+    async fn with_application(&self, world: &Arc<World>, stage: &Stage, run: &mut Run) -> Result<()> {
+        const WHAT: &str = "what application.setup has created";
+        let spec = self.scenario.application.clone().unwrap_or_default();
+        let command = async |field: &str, text: &Option<String>| match text {
+            Some(text) => stage.shell.run(text).await.map_err(|why| anyhow::anyhow!("application.{field}: {why}")),
+            None => Ok(()),
+        };
+        if let Some(teardown) = &spec.teardown {
+            world.recorder.stands(WHAT.into(), vec![stage.shell.by_hand(teardown)]).map_err(anyhow::Error::msg)?;
+        }
+        let mut created = Vec::new();
+        let played = async {
+            command("setup", &spec.setup).await?;
+            application::deploy(world, &self.manifests, &mut created).await?;
+            self.work_and_faults(world, stage, run, &created).await
+        };
+        let played = played.await.and(application::remove(world, &created).await);
+        let torn_down = command("teardown", &spec.teardown).await;
+        played.and(torn_down.map(|()| world.recorder.is_gone(WHAT)))
+    }
+
     async fn work_and_faults(
         &self,
         world: &Arc<World>,
-        (target, reach): (Target, &tenant::Reach),
+        stage: &Stage,
         run: &mut Run,
         created: &[protos::objects::Key],
     ) -> Result<()> {
@@ -469,17 +492,21 @@ impl Plan {
         let (end_load, load_ended) = watch::channel(false);
         asking.spawn(clients::writers(world.clone(), maps.clone(), load_ended.clone()));
         asking.spawn(clients::readers(world.clone(), load_ended.clone()));
+        let mut tasks = JoinSet::new();
+        for task in self.scenario.application.iter().flat_map(|application| &application.tasks) {
+            tasks.spawn(stage.shell.clone().repeat(world.clone(), task.clone(), load_ended.clone()));
+        }
         asking.spawn(clients::pods(world.clone(), load_ended));
         asking.spawn(probes::leaders(world.clone(), ended.clone()));
         for prober in &self.probers {
             asking.spawn(prober.clone().run(world.clone(), ended.clone()));
         }
-        let faults = Faults { world: world.clone(), target: Arc::new(target), stop: self.stop.subscribe() };
+        let faults = Faults { world: world.clone(), target: stage.target.clone(), stop: self.stop.subscribe() };
         let faults = Arc::new(faults);
         let hostile = async {
             let mut stopped = self.stop.subscribe();
             let stop = async { drop(stopped.wait_for(|stop| *stop).await) };
-            Some(tenant::run(world, self.scenario.tenant.as_ref()?, (&faults.target, reach), stop).await)
+            Some(tenant::run(world, self.scenario.tenant.as_ref()?, (&faults.target, &stage.reach), stop).await)
         };
         (_, run.tenant) = tokio::join!(faults.clone().carry_out(self.planned.clone()), hostile);
         if !self.is_paced_by_recovery() && !*self.stop.borrow() {
@@ -494,10 +521,14 @@ impl Plan {
             Converged::Not(missing) => run.missing = Some(missing),
             Converged::Broken(why) => run.interrupted = run.interrupted.take().or(Some(why)),
         }
+        while tasks.join_next().await.is_some() {}
         if let Err(missing) =
             self.until_serving(world, created, Duration::from_millis(world.scenario.limits.converges.0)).await
         {
             run.missing.get_or_insert(missing);
+        }
+        if let Some(verify) = self.scenario.application.as_ref().and_then(|application| application.verify.as_ref()) {
+            run.unverified = stage.shell.run(verify).await.err();
         }
         run.terms = first_term.zip(world.term().await).map(<[u64; 2]>::from);
         end.send_replace(true);

@@ -96,7 +96,7 @@ async fn follow(world: &World, resource: &str, i: usize, mut until: watch::Recei
             after_revision: position.unwrap_or(0),
             ..Default::default()
         };
-        let mut client = objects_client(master.channel.clone());
+        let mut client = objects_client(master.channel());
         let mut events = match timeout(OPENING_MAX, client.watch(request)).await {
             Ok(Ok(stream)) => stream.into_inner(),
             failed => {
@@ -240,7 +240,7 @@ async fn pods(world: Arc<World>, i: usize, until: watch::Receiver<u64>) {
 /// Takes down what a master holds that runs on damaged bytes, if it answers: it may not be anything else than the truth.
 pub(super) async fn damaged_state(world: &World, name: &str) {
     let Some(master) = world.masters.iter().find(|master| master.name == name) else { return };
-    let mut client = objects_client(master.channel.clone());
+    let mut client = objects_client(master.channel());
     if let Ok(Ok(list)) = timeout(OPENING_MAX, client.list(list_request(world, true))).await {
         let list = list.into_inner();
         let (who, at_us) = (format!("{OWN_STATE}{name}{DAMAGED}"), world.recorder.now_us());
@@ -254,7 +254,7 @@ pub(super) async fn own_states(world: &World, revision: u64) -> Option<String> {
     for master in &world.masters {
         let held = timeout(LAST_SIGHT_MAX, async {
             loop {
-                let mut client = objects_client(master.channel.clone());
+                let mut client = objects_client(master.channel());
                 if let Ok(Ok(list)) = timeout(OPENING_MAX, client.list(list_request(world, true))).await {
                     let list = list.into_inner();
                     if list.revision >= revision {

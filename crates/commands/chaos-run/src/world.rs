@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::{cluster as pb, objects as objects_pb};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use stdx::Rng;
@@ -30,6 +32,7 @@ const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Between two looks at what is missing.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+const KUBECONFIG_EVERY: Duration = Duration::from_millis(250);
 
 /// Waits until nothing is missing; what is, when patience is over.
 pub(super) async fn until_nothing(patience: Duration, missing: impl AsyncFn() -> Option<String>) -> Result<(), String> {
@@ -49,10 +52,26 @@ pub(super) async fn until_nothing(patience: Duration, missing: impl AsyncFn() ->
 
 pub(super) struct Master {
     pub(super) name: String,
+    address: String,
+    /// The connections of `channel` and `load`.
+    channels: Mutex<[Channel; 2]>,
+}
+
+impl Master {
+    pub(super) fn new(name: &str, address: &str, access: &Access) -> Result<Master> {
+        let channels = Mutex::new([connect(access, address)?, connect(access, address)?]);
+        Ok(Master { name: name.into(), address: address.into(), channels })
+    }
+
     /// For checks, watches and setup.
-    pub(super) channel: Channel,
+    pub(super) fn channel(&self) -> Channel {
+        self.channels.lock()[0].clone()
+    }
+
     /// For the workload. It has its own connection, so that no check waits behind it.
-    pub(super) load: Channel,
+    pub(super) fn load(&self) -> Channel {
+        self.channels.lock()[1].clone()
+    }
 }
 
 pub(super) struct World {
@@ -198,6 +217,27 @@ impl World {
         }
     }
 
+    /// Connects again whenever the kubeconfig has other credentials, as it does during `balsa ca rotate`.
+    pub(super) async fn follow_kubeconfig(self: Arc<Self>, path: PathBuf, mut known: Access) {
+        let credentials = |access: &Access| (access.ca.clone(), access.identity.clone().map(|own| own.certificate));
+        loop {
+            tokio::time::sleep(KUBECONFIG_EVERY).await;
+            let path = path.clone();
+            let read = tokio::task::spawn_blocking(move || cli_support::kubeconfig::read(&path)).await;
+            let Ok(Ok(access)) = read else { continue };
+            if credentials(&access) == credentials(&known) {
+                continue;
+            }
+            for master in &self.masters {
+                match Master::new(&master.name, &master.address, &access) {
+                    Ok(new) => *master.channels.lock() = new.channels.into_inner(),
+                    Err(error) => tracing::warn!("cannot use the changed kubeconfig: {error:#}"),
+                }
+            }
+            known = access;
+        }
+    }
+
     pub(super) fn names(&self) -> Vec<String> {
         self.masters.iter().map(|master| master.name.clone()).collect()
     }
@@ -283,7 +323,7 @@ impl World {
     /// The same with the errors; `None` after a timeout.
     pub(super) async fn replies(&self) -> Vec<Option<tonic::Result<pb::StatusResponse>>> {
         let ask = |master: &Master| {
-            let mut client = ClusterClient::new(master.channel.clone());
+            let mut client = ClusterClient::new(master.channel());
             async move {
                 let asked = client.status(pb::StatusRequest {});
                 Some(tokio::time::timeout(STATUS_PATIENCE, asked).await.ok()?.map(tonic::Response::into_inner))
@@ -306,7 +346,7 @@ impl World {
     /// Has the leader hand leadership over; returns once another leads.
     pub(super) async fn transfer(&self, leader: &str) -> Result<(), String> {
         let leader = self.masters.iter().find(|master| master.name == leader);
-        let mut client = ClusterClient::new(leader.ok_or("there is no leader")?.channel.clone());
+        let mut client = ClusterClient::new(leader.ok_or("there is no leader")?.channel());
         let handed_over = client.transfer_leader(pb::TransferLeaderRequest { to: String::new() });
         let answered = tokio::time::timeout(TRANSFER_PATIENCE, handed_over).await;
         let seconds = TRANSFER_PATIENCE.as_secs();

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 const RATE_MAX: u32 = 200;
 const PROBES_MAX: usize = 16;
+const TASKS_MAX: usize = 16;
 const TIMEOUT_MAX: Millis = Millis(10_000);
 /// A successful request is slow if it takes longer than this.
 pub(crate) const SLOW_US: u64 = 500_000;
@@ -23,6 +24,23 @@ pub struct Application {
     pub namespace: Option<String>,
     pub images: Vec<Image>,
     pub probes: Vec<Probe>,
+    /// A shell command that runs before the manifests are created.
+    pub setup: Option<String>,
+    pub tasks: Vec<Task>,
+    /// A shell command that must succeed once all faults are reverted.
+    pub verify: Option<String>,
+    /// A shell command that undoes `setup` and the tasks.
+    pub teardown: Option<String>,
+}
+
+/// A shell command that runs again and again beside the faults.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Task {
+    pub name: String,
+    pub run: String,
+    /// The pause before each run.
+    pub every: Millis,
 }
 
 /// An image that `balsa dev image` makes from a program of this host.
@@ -103,6 +121,13 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
+    Task {
+        task: String,
+        at_us: u64,
+        took_us: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -124,7 +149,27 @@ fn probes(scenario: &Scenario) -> &[Probe] {
     scenario.application.as_ref().map_or(&[], |application| &application.probes)
 }
 
+fn tasks(scenario: &Scenario) -> &[Task] {
+    scenario.application.as_ref().map_or(&[], |application| &application.tasks)
+}
+
+fn check_tasks(tasks: &[Task]) -> Result<(), String> {
+    if tasks.len() > TASKS_MAX {
+        return Err(format!("application.tasks: {} exceeds the maximum of {TASKS_MAX}", tasks.len()));
+    }
+    for (i, Task { name, every, .. }) in tasks.iter().enumerate() {
+        if name.is_empty() || *name != printable(name) || tasks[..i].iter().any(|other| other.name == *name) {
+            return Err(format!("application.tasks[{i}].name: must be unique, printable and not empty"));
+        }
+        if every.0 == 0 {
+            return Err(format!("application.tasks[{i}].every: must be greater than 0s"));
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
+    check_tasks(tasks(scenario))?;
     let probes = probes(scenario);
     if probes.len() > PROBES_MAX {
         return Err(format!("application.probes: {} exceeds the maximum of {PROBES_MAX}", probes.len()));
@@ -188,29 +233,33 @@ pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
     Ok(())
 }
 
-fn summarize(name: &str, events: &[Event]) -> Summary {
+/// Each result is a duration and an error.
+fn summarize<'a>(name: &str, results: impl Iterator<Item = (u64, &'a Option<String>)>) -> Summary {
     let (mut summary, mut times) = (Summary { name: name.into(), ..Summary::default() }, Vec::new());
-    for event in events {
-        match event {
-            Event::Request { probe, error: Some(error), .. } if probe == name => {
+    for (took_us, error) in results {
+        match error {
+            Some(error) => {
                 summary.failed += 1;
                 *summary.errors.entry(printable(error)).or_default() += 1;
             }
-            Event::Request { probe, took_us, .. } if probe == name => times.push(*took_us),
-            _ => {}
+            None => times.push(took_us),
         }
     }
     summary.slow = times.iter().filter(|us| **us > SLOW_US).count();
     Summary { requests: summary.failed + times.len(), latency: crate::Percentiles::of(times), ..summary }
 }
 
-/// Adds the results of the probes to a report.
+/// Adds the results of the probes and tasks to a report.
 pub fn judge(report: &mut Report, scenario: &Scenario, run: &Run, events: &[Event]) {
-    if !probes(scenario).is_empty() && events.len() as u64 != run.timeline_lines {
+    if probes(scenario).len() + tasks(scenario).len() > 0 && events.len() as u64 != run.timeline_lines {
         report.inconclusive.push(format!("timeline.jsonl has {} of {} lines", events.len(), run.timeline_lines));
     }
     for probe in probes(scenario) {
-        let summary = summarize(&probe.name, events);
+        let results = events.iter().filter_map(|event| match event {
+            Event::Request { probe: name, took_us, error, .. } if *name == probe.name => Some((*took_us, error)),
+            _ => None,
+        });
+        let summary = summarize(&probe.name, results);
         let Summary { name, requests, failed, .. } = &summary;
         let limit = scenario.limits.failed_requests.as_ref().and_then(|share| share.of(*requests));
         if let Some(limit) = limit.filter(|limit| *failed as f64 > *limit) {
@@ -222,6 +271,17 @@ pub fn judge(report: &mut Report, scenario: &Scenario, run: &Run, events: &[Even
         }
         report.inconclusive.extend((*requests == 0).then(|| format!("probe {name} sent no request")));
         report.probes.push(summary);
+    }
+    for Task { name, .. } in tasks(scenario) {
+        let results = events.iter().filter_map(|event| match event {
+            Event::Task { task, took_us, error, .. } if task == name => Some((*took_us, error)),
+            _ => None,
+        });
+        let summary = Summary { slow: 0, ..summarize(name, results) };
+        report
+            .inconclusive
+            .extend((summary.failed == summary.requests).then(|| format!("task {name} never succeeded")));
+        report.tasks.push(summary);
     }
     if !report.violations.is_empty() {
         report.verdict = Verdict::Violated;
@@ -263,6 +323,28 @@ pub(crate) mod tests {
         let verdicts = ["2", "1", "2%", "1.9%"].map(|limit| judged(limit).0.verdict);
         assert_eq!(verdicts, [Verdict::Clean, Verdict::Violated, Verdict::Clean, Verdict::Violated]);
         assert_eq!(judged("2").0.probes[0].errors, [("<script>".to_string(), 2)].into());
+    }
+
+    #[test]
+    fn a_task_may_fail_but_must_succeed_once_and_verify_must_pass() {
+        let rest = "application: {tasks: [{name: deploy, run: x, every: 1s}], verify: y}";
+        let scenario = scenario("fault: crash, target: worker", rest).unwrap();
+        let event = |error: Option<&str>| Event::Task {
+            task: "deploy".into(),
+            at_us: 0,
+            took_us: 1,
+            error: error.map(String::from),
+        };
+        let judged = |events: &[Event], unverified: Option<&str>| {
+            let run = Run { unverified: unverified.map(String::from), ..Run::default() };
+            let mut report = crate::verdict::judge(&scenario, &run, &[], &[]);
+            judge(&mut report, &scenario, &run, events);
+            report.text()
+        };
+        let text = judged(&[event(Some("no leader"))], Some("row 7 is missing"));
+        assert!(text.contains("task deploy never succeeded") && text.contains("violated verifies: row 7"), "{text}");
+        let text = judged(&[event(Some("no leader")), event(None)], None);
+        assert!(text.contains("deploy: 1 of 2 runs failed") && !text.contains("never") && !text.contains("violated v"));
     }
 
     #[test]

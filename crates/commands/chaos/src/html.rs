@@ -134,9 +134,16 @@ impl Timeline {
 
 fn timeline(run: &Run, faults: &[&FaultLine], lines: &[Line], events: &[Event]) -> String {
     let (mut requests, mut leaders) = (BTreeMap::<&str, Vec<Request>>::new(), Vec::new());
+    let mut tasks = BTreeMap::<String, Vec<Span>>::new();
     for event in events {
         match event {
             Event::Leader { at_us, leader } => leaders.push((*at_us, leader)),
+            Event::Task { task, at_us, took_us, error } => {
+                let title = error.clone().unwrap_or_else(|| "succeeded".into());
+                let lane = if error.is_some() { format!("{task} (failed)") } else { task.clone() };
+                let spans = tasks.entry(lane).or_default();
+                spans.extend((spans.len() < ROWS_MAX).then(|| ((*at_us, at_us.saturating_add(*took_us)), title)));
+            }
             Event::Request { probe, at_us, took_us, error } => {
                 requests.entry(probe).or_default().push((*at_us, *took_us, error.is_some()));
             }
@@ -171,6 +178,9 @@ fn timeline(run: &Run, faults: &[&FaultLine], lines: &[Line], events: &[Event]) 
     }
     image.lanes("fault", of_faults);
     image.lanes("leader", of_leaders);
+    if !tasks.is_empty() {
+        image.lanes("latency", tasks);
+    }
     requests.iter().for_each(|(probe, requests)| image.requests(probe, requests));
     image.requests("API writes", &writes);
     image.finish(faults)
@@ -189,10 +199,10 @@ pub fn document(report: &Report, run: &Run, faults: &[FaultLine], lines: &[Line]
             probe.latency.as_ref().map_or([0.0; 2], |all| [all.p50_ms, all.p99_ms]).map(|ms| format!("{ms:.1} ms"));
         vec![probe.name.clone(), probe.requests.to_string(), probe.failed.to_string(), probe.slow.to_string(), p50, p99]
     });
-    let errors = report
-        .probes
-        .iter()
-        .flat_map(|probe| probe.errors.iter().map(|(error, n)| vec![probe.name.clone(), n.to_string(), error.clone()]));
+    let errors =
+        report.probes.iter().chain(&report.tasks).flat_map(|probe| {
+            probe.errors.iter().map(|(error, n)| vec![probe.name.clone(), n.to_string(), error.clone()])
+        });
     let rows = faults.iter().map(|fault| {
         let times = [seconds(run.begun_us, fault.begun_us), seconds(fault.begun_us, fault.healed_us)];
         let what =

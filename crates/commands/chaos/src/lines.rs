@@ -206,6 +206,9 @@ pub struct Run {
     /// Members that ended by themselves, and of no fault: a sentence each.
     #[serde(default)]
     pub ended: Vec<String>,
+    /// Why `application.verify` failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<String>,
 }
 
 fn sights(seen: &Seen) -> Vec<Sight> {

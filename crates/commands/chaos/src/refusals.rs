@@ -1,6 +1,8 @@
 //! What a scenario must not say: each refusal names the field and the remedy.
 
-use crate::scenario::{BINDS, BOUND_ONCE, Choice, Fault, Group, Rule, SERVES, Scenario, Target, Workload, invariants};
+use crate::scenario::{
+    BINDS, BOUND_ONCE, Choice, Fault, Group, Rule, SERVES, Scenario, Target, VERIFIES, Workload, invariants,
+};
 use crate::span::{Millis, Pace};
 
 /// A client waits for its answers in so many places at most; beyond, the open loop is closed.
@@ -133,6 +135,9 @@ fn check_invariants(scenario: &Scenario) -> Result<(), String> {
     }
     if lacks(BOUND_ONCE) {
         return Err(format!("invariants: {BOUND_ONCE} requires pods; set workload.pods or workload.deployment"));
+    }
+    if lacks(VERIFIES) {
+        return Err(format!("invariants: {VERIFIES} requires a command; set application.verify"));
     }
     if lacks(BINDS) {
         return Err(format!("invariants: {BINDS} requires pods created directly by clients; set workload.pods"));

@@ -421,11 +421,12 @@ pub const BINDS: &str = "binds";
 pub const SERVES: &str = "serves";
 pub const CONVERGES: &str = "converges";
 pub const STAYS_UP: &str = "stays-up";
+pub const VERIFIES: &str = "verifies";
 
 /// Every invariant that a scenario may name.
 pub fn invariants() -> Vec<&'static str> {
     let judged = judge::CHECKS.iter().map(|(name, _)| *name);
-    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP]).collect()
+    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP, VERIFIES]).collect()
 }
 
 impl Scenario {
@@ -448,6 +449,7 @@ impl Scenario {
             SERVES => work.writes > 0,
             BOUND_ONCE => work.pods + work.deployment > 0,
             BINDS => work.pods > 0,
+            VERIFIES => self.application.as_ref().is_some_and(|application| application.verify.is_some()),
             _ => true,
         }
     }

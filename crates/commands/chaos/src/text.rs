@@ -1,6 +1,6 @@
 //! A report as people read it: report.txt, and what `balsa chaos` prints.
 
-use crate::scenario::invariants;
+use crate::scenario::{VERIFIES, invariants};
 use crate::verdict::{Report, Verdict};
 
 /// A name and what belongs to it, with commas between, on as many lines of 80 columns as that takes.
@@ -48,7 +48,8 @@ impl Report {
             counts.reads_failed,
             counts.shown,
         );
-        if self.judged.len() < invariants().len() {
+        let usual = invariants().into_iter().filter(|name| ![VERIFIES].contains(name));
+        if !self.judged.iter().eq(usual) {
             text.push_str(&row("checked", &self.judged));
         }
         if counts.pods + counts.bound > 0 {
@@ -63,6 +64,9 @@ impl Report {
                 "  probe    {}: {} of {} requests failed{slow}\n",
                 probe.name, probe.failed, probe.requests
             ));
+        }
+        for task in &self.tasks {
+            text.push_str(&format!("  task     {}: {} of {} runs failed\n", task.name, task.failed, task.requests));
         }
         if counts.unsent > 0 {
             text.push_str(&format!("  unsent   {} requests (too many in flight)\n", counts.unsent));

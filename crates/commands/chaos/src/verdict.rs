@@ -3,7 +3,7 @@
 use crate::doubts::{doubts, is_cut, is_healed, unwhole};
 use crate::failover::{Failover, Percentiles, Times, failovers};
 use crate::lines::{FaultLine, Line, Run, WriteEnd, gone_in_the_end, history, hole, value_of_two};
-use crate::scenario::{BINDS, BOUND_ONCE, CONVERGES, Fault, SERVES, STAYS_UP, Scenario, invariants};
+use crate::scenario::{BINDS, BOUND_ONCE, CONVERGES, Fault, SERVES, STAYS_UP, Scenario, VERIFIES, invariants};
 use crate::schedule::{self, Start};
 use crate::serves::unserved;
 use crate::span::Millis;
@@ -61,6 +61,9 @@ pub struct Report {
     /// The results of the application's probes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<crate::application::Summary>,
+    /// The same for its tasks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<crate::application::Summary>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -142,6 +145,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
         found(SERVES, unserved(scenario, run, faults, &times));
     }
     found(STAYS_UP, run.ended.clone());
+    found(VERIFIES, run.unverified.iter().cloned().collect());
     if is_healed(run, faults) {
         found(CONVERGES, unwhole(scenario, run).into_iter().collect());
     }
@@ -197,6 +201,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
         failovers,
         converged_ms: run.converged_ms,
         probes: Vec::new(),
+        tasks: Vec::new(),
     }
 }
 

@@ -151,10 +151,8 @@ async fn token(world: &World, namespace: &str, account: &str) -> Result<String> 
     let key = api::key("", "serviceaccounts", namespace, account);
     let request =
         pb::WriteRequest { key, subresource: "token".into(), json: r#"{"spec": {}}"#.into(), ..Default::default() };
-    let issued = objects_client(world.any_master().channel.clone())
-        .create(request)
-        .await
-        .map_err(api::failed("create a token"))?;
+    let issued =
+        objects_client(world.any_master().channel()).create(request).await.map_err(api::failed("create a token"))?;
     Ok(AuthenticationTokenRequest::of(&serde_json::from_slice::<Value>(&issued.into_inner().json)?)
         .status()
         .token()
