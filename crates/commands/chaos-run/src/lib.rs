@@ -9,6 +9,7 @@ mod accidents;
 mod api;
 mod application;
 mod bits;
+mod census;
 mod clients;
 mod commands;
 mod faults;
@@ -24,6 +25,7 @@ mod world;
 
 use anyhow::{Context, Result, bail};
 use chaos::lines::{Run, WriteEnd};
+use chaos::scenario::LEAKS;
 use chaos::{Planned, Report, Scenario, Verdict, schedule};
 use clap::Subcommand;
 use cli_support::kubeconfig;
@@ -294,7 +296,7 @@ impl Plan {
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
         let is_encrypted = spec.encrypted || self.scenario.faults.iter().any(|rule| rule.fault.is_of_tunnels());
         let has_setup = self.scenario.application.as_ref().is_some_and(|application| application.setup.is_some());
-        let needs_containers = !self.manifests.is_empty() || has_setup || is_encrypted;
+        let needs_containers = !self.manifests.is_empty() || has_setup || is_encrypted || self.scenario.names(LEAKS);
         let runtime = if needs_containers { "containerd" } else { "process" };
         let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", runtime];
         words.extend(["--profile", spec.profile.name()]);
@@ -412,6 +414,8 @@ impl Plan {
                  the masters"
             );
         }
+        let counts_leaks = self.scenario.judges(LEAKS) && stage.target.has_containers();
+        let before = if counts_leaks { Some(census::take(world, &stage.target).await?) } else { None };
         let namespace = format!("namespace {NAMESPACE}");
         let delete = format!("{kubectl} delete {namespace}");
         world.recorder.stands(namespace.clone(), vec![delete.clone()]).map_err(anyhow::Error::msg)?;
@@ -441,7 +445,11 @@ impl Plan {
                 run.left = Some(NAMESPACE.into());
             }
         }
-        played
+        played?;
+        if let Some(before) = before.filter(|_| run.interrupted.is_none() && !*self.stop.borrow()) {
+            run.leaks = Some(census::leaks(world, &stage.target, &before).await?);
+        }
+        Ok(())
     }
 
     /// Sets the application up, injects the faults, and removes it.

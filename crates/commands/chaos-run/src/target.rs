@@ -4,7 +4,7 @@
 use super::commands::Commands;
 use super::{accidents, bits};
 use anyhow::{Context, Result, bail};
-use chaos::scenario::STAYS_UP;
+use chaos::scenario::{LEAKS, STAYS_UP};
 use chaos::{Fault, Planned, Scenario};
 use dev_cluster::blocks::Block;
 use dev_cluster::disk::{self, Disk};
@@ -82,6 +82,9 @@ impl Target {
         }
         if self.sees_for_itself() {
             check_disks(scenario)?;
+        }
+        if scenario.names(LEAKS) && !self.has_containers() {
+            bail!("invariants: {LEAKS} requires a development cluster with containerd; remove it from `invariants`");
         }
         let mut probes = scenario.application.iter().flat_map(|application| &application.probes);
         if let Some(i) = probes.position(|probe| probe.from.is_some()).filter(|_| !self.has_containers()) {

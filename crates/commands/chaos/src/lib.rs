@@ -9,6 +9,7 @@ mod doubts;
 mod failover;
 pub mod html;
 pub mod junit;
+pub mod leaks;
 pub mod lines;
 mod refusals;
 pub mod scenario;

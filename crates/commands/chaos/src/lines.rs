@@ -209,6 +209,9 @@ pub struct Run {
     /// Why `application.verify` failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unverified: Option<String>,
+    /// What the hosts had too much of in the end, if that was checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leaks: Option<Vec<String>>,
 }
 
 fn sights(seen: &Seen) -> Vec<Sight> {

@@ -422,11 +422,12 @@ pub const SERVES: &str = "serves";
 pub const CONVERGES: &str = "converges";
 pub const STAYS_UP: &str = "stays-up";
 pub const VERIFIES: &str = "verifies";
+pub const LEAKS: &str = "leaks";
 
 /// Every invariant that a scenario may name.
 pub fn invariants() -> Vec<&'static str> {
     let judged = judge::CHECKS.iter().map(|(name, _)| *name);
-    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP, VERIFIES]).collect()
+    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP, VERIFIES, LEAKS]).collect()
 }
 
 impl Scenario {

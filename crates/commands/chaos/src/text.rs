@@ -1,6 +1,6 @@
 //! A report as people read it: report.txt, and what `balsa chaos` prints.
 
-use crate::scenario::{VERIFIES, invariants};
+use crate::scenario::{LEAKS, VERIFIES, invariants};
 use crate::verdict::{Report, Verdict};
 
 /// A name and what belongs to it, with commas between, on as many lines of 80 columns as that takes.
@@ -48,7 +48,7 @@ impl Report {
             counts.reads_failed,
             counts.shown,
         );
-        let usual = invariants().into_iter().filter(|name| ![VERIFIES].contains(name));
+        let usual = invariants().into_iter().filter(|name| ![VERIFIES, LEAKS].contains(name));
         if !self.judged.iter().eq(usual) {
             text.push_str(&row("checked", &self.judged));
         }

@@ -3,7 +3,7 @@
 use crate::doubts::{doubts, is_cut, is_healed, unwhole};
 use crate::failover::{Failover, Percentiles, Times, failovers};
 use crate::lines::{FaultLine, Line, Run, WriteEnd, gone_in_the_end, history, hole, value_of_two};
-use crate::scenario::{BINDS, BOUND_ONCE, CONVERGES, Fault, SERVES, STAYS_UP, Scenario, VERIFIES, invariants};
+use crate::scenario::{BINDS, BOUND_ONCE, CONVERGES, Fault, LEAKS, SERVES, STAYS_UP, Scenario, VERIFIES, invariants};
 use crate::schedule::{self, Start};
 use crate::serves::unserved;
 use crate::span::Millis;
@@ -145,6 +145,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
         found(SERVES, unserved(scenario, run, faults, &times));
     }
     found(STAYS_UP, run.ended.clone());
+    found(LEAKS, run.leaks.clone().unwrap_or_default());
     found(VERIFIES, run.unverified.iter().cloned().collect());
     if is_healed(run, faults) {
         found(CONVERGES, unwhole(scenario, run).into_iter().collect());
@@ -182,7 +183,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
     };
     let is_judged =
         |name: &&str| scenario.judges(name) && scenario.has_grounds(name) && !(run.ends_unseen && *name == STAYS_UP);
-    let judged = invariants().into_iter().filter(is_judged);
+    let judged = invariants().into_iter().filter(is_judged).filter(|name| *name != LEAKS || run.leaks.is_some());
     further += violations.len().saturating_sub(LISTED_MAX);
     violations.truncate(LISTED_MAX);
     Report {

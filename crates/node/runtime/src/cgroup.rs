@@ -108,6 +108,22 @@ pub fn is_populated(group: &str) -> std::io::Result<bool> {
     look(&tree.join(group.trim_start_matches('/')))
 }
 
+/// The groups below `parent` in any controller's tree, relative to it.
+pub fn below(parent: &str) -> std::collections::BTreeSet<PathBuf> {
+    let mut found = std::collections::BTreeSet::new();
+    for tree in trees(root()) {
+        let (top, mut open) = (tree.join(parent.trim_start_matches('/')), vec![PathBuf::new()]);
+        while let Some(group) = open.pop() {
+            let entries = std::fs::read_dir(top.join(&group)).into_iter().flatten().flatten();
+            let children = entries.filter(|entry| entry.path().is_dir()).map(|entry| group.join(entry.file_name()));
+            let children = Vec::from_iter(children);
+            found.extend(children.iter().cloned());
+            open.extend(children);
+        }
+    }
+    found
+}
+
 /// Every process in the group `parent` and below.
 pub fn processes(parent: &str) -> Vec<i32> {
     fn collect(dir: &Path, pids: &mut std::collections::BTreeSet<i32>) {
