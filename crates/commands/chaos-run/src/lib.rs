@@ -14,6 +14,7 @@ mod clients;
 mod commands;
 mod faults;
 mod folder;
+mod memory;
 mod pod_faults;
 mod probes;
 mod sources;
@@ -503,6 +504,9 @@ impl Plan {
         let mut tasks = JoinSet::new();
         for task in self.scenario.application.iter().flat_map(|application| &application.tasks) {
             tasks.spawn(stage.shell.clone().repeat(world.clone(), task.clone(), load_ended.clone()));
+        }
+        if self.scenario.limits.memory_growth.is_some() {
+            asking.spawn(memory::record(world.clone(), stage.target.clone(), load_ended.clone()));
         }
         asking.spawn(clients::pods(world.clone(), load_ended));
         asking.spawn(probes::leaders(world.clone(), ended.clone()));

@@ -86,6 +86,9 @@ impl Target {
         if scenario.names(LEAKS) && !self.has_containers() {
             bail!("invariants: {LEAKS} requires a development cluster with containerd; remove it from `invariants`");
         }
+        if scenario.limits.memory_growth.is_some() && !matches!(self, Target::Dev(cluster) if cluster.has_hosts()) {
+            bail!("limits.memoryGrowth: requires a development cluster that was created as root; remove the limit");
+        }
         let mut probes = scenario.application.iter().flat_map(|application| &application.probes);
         if let Some(i) = probes.position(|probe| probe.from.is_some()).filter(|_| !self.has_containers()) {
             bail!("application.probes[{i}].from: requires a development cluster with containerd; remove `from`");

@@ -121,6 +121,8 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
+    /// The anonymous resident memory of one of Balsa's processes.
+    Memory { process: String, at_us: u64, bytes: u64 },
     Task {
         task: String,
         at_us: u64,
@@ -283,6 +285,7 @@ pub fn judge(report: &mut Report, scenario: &Scenario, run: &Run, events: &[Even
             .extend((summary.failed == summary.requests).then(|| format!("task {name} never succeeded")));
         report.tasks.push(summary);
     }
+    crate::memory::judge(report, scenario, run, events);
     if !report.violations.is_empty() {
         report.verdict = Verdict::Violated;
     } else if !report.inconclusive.is_empty() {

@@ -11,6 +11,7 @@ pub mod html;
 pub mod junit;
 pub mod leaks;
 pub mod lines;
+mod memory;
 mod refusals;
 pub mod scenario;
 pub mod schedule;

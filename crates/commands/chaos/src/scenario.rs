@@ -383,6 +383,9 @@ pub struct Limits {
     /// Failed requests of each of the application's probes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_requests: Option<Share>,
+    /// The growth of any of Balsa's processes from the second quarter of the run to the last, as a percentage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_growth: Option<String>,
 }
 
 impl Default for Limits {
@@ -395,6 +398,7 @@ impl Default for Limits {
             bind_p99: None,
             leader_changes: None,
             failed_requests: None,
+            memory_growth: None,
         }
     }
 }
@@ -436,6 +440,7 @@ impl Scenario {
         let scenario: Scenario = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
         crate::refusals::check(&scenario)?;
         crate::application::check(&scenario)?;
+        crate::memory::check(&scenario)?;
         Ok(scenario)
     }
 

@@ -68,6 +68,10 @@ impl Report {
         for task in &self.tasks {
             text.push_str(&format!("  task     {}: {} of {} runs failed\n", task.name, task.failed, task.requests));
         }
+        let growths = self.memory.iter().map(|(process, sizes)| (process, crate::memory::growth(*sizes)));
+        if let Some((process, percent)) = growths.max_by(|a, b| a.1.total_cmp(&b.1)) {
+            text.push_str(&format!("  memory   largest growth {percent:+.0}% ({process})\n"));
+        }
         if counts.unsent > 0 {
             text.push_str(&format!("  unsent   {} requests (too many in flight)\n", counts.unsent));
         }

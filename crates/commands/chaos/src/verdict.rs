@@ -64,6 +64,9 @@ pub struct Report {
     /// The same for its tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<crate::application::Summary>,
+    /// The bytes of each process in the second quarter of the run, and in the last.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub memory: BTreeMap<String, [u64; 2]>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -203,6 +206,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
         converged_ms: run.converged_ms,
         probes: Vec::new(),
         tasks: Vec::new(),
+        memory: BTreeMap::new(),
     }
 }
 

@@ -1,17 +1,11 @@
 //! Measures the memory of the members that run on this host.
 
+pub(super) use crate::memory::read;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-
-/// A field of `/proc/PID/status` that is in KiB, in bytes.
-pub(super) fn read(process_id: i32, field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
-}
 
 /// The edge process that a worker has started.
 pub(super) fn edge_of(worker: i32) -> Option<i32> {
