@@ -9,6 +9,7 @@ macro_rules! scenarios {
 
 mod acme;
 mod canary;
+mod crashes;
 mod dns;
 mod dns_wire;
 mod encrypted;
@@ -100,6 +101,13 @@ const DISRUPTIONS: &[&[Scenario]] = &[
     scenarios![outages::pool_address_moves],
 ];
 
+const CRASHES: &[&[Scenario]] = &[
+    scenarios![crashes::one_host_answers_for_a_pool_address],
+    scenarios![crashes::on_direct_routes],
+    scenarios![crashes::on_vxlan],
+    scenarios![crashes::on_the_encrypted_network],
+];
+
 const IPV4: &[&[Scenario]] = &[
     scenarios![single_stack::ipv6_forwarding_stays_off, single_stack::services_and_dns],
     scenarios![single_stack::load_balancer_without_a_pool],
@@ -122,6 +130,11 @@ fn recoveries() {
 #[test]
 fn disruptions_under_load() {
     run("network::disruptions_under_load", DISRUPTIONS, || Lab::up("dual", 3, 3));
+}
+
+#[test]
+fn crashed_hosts() {
+    run("network::crashed_hosts", CRASHES, || Lab::up("dual", 1, 3));
 }
 
 /// The dual-stack cluster covers IPv6 in every run, so the IPv6-only cluster starts only in a soak run.

@@ -57,6 +57,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "lifecycle::a_project_moves_in"),
     ("tests", "manual::the_examples"),
     ("tests", "monitoring::"),
+    ("tests", "network::crashed_hosts"),
     ("tests", "network::disruptions"),
     ("tests", "network::encrypted"),
     ("tests", "network::layouts::a_sample"),
