@@ -8,6 +8,7 @@ mod bench;
 mod build_cache;
 mod check;
 mod compare;
+mod crash;
 mod cross;
 mod demo;
 mod dev;
@@ -117,6 +118,10 @@ cargo xtask bench churn     20 million writes over few keys: nothing may grow
 cargo xtask bench steady    writes for an hour beside --beside COMMAND, such as
                             a build, with an election timing (--profile): the
                             leader must not change
+cargo xtask bench crash [--crashes N] [--encrypt-network]
+                            N hosts crashed (20, about 7 min) under requests to
+                            a Service, an Ingress and a pool address; fails when
+                            a target is missed
 cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             N leaders killed with -9 (1000, about 35 min), and
                             frozen, cut off and stopped (100 each) under 500
@@ -151,6 +156,7 @@ fn main() -> Result<()> {
         ["demo"] => demo::run(false),
         ["demo", "--release"] => demo::run(true),
         ["bench", "--check", flags @ ..] => check::bench(flags),
+        ["bench", "crash", flags @ ..] => crash::bench(flags),
         ["bench", "idle"] => idle::bench(),
         ["bench", "network", flags @ ..] => network::bench(flags),
         ["bench", "images"] => images::bench(),
