@@ -20,8 +20,8 @@ were carried out, and when a verdict is not clean.";
 
 /// The targets of the design, in milliseconds: after a kill until writes are accepted, and until a pod is bound;
 /// the longest gap between writes when leadership is handed over as planned.
-pub(crate) const WRITES_P50_MAX: f64 = 350.0;
-pub(crate) const WRITES_P99_MAX: f64 = 600.0;
+pub(crate) const WRITES_P50_MAX: f64 = 100.0;
+pub(crate) const WRITES_P99_MAX: f64 = 200.0;
 const BIND_P99_MAX: f64 = 1_000.0;
 const HAND_OVER_MAX: f64 = 50.0;
 
@@ -259,11 +259,11 @@ mod tests {
 
     #[test]
     fn every_bound_of_a_kill_is_judged() {
-        assert!(wrong("kill", 10, &report("kill", 10, 350.0, 600.0)).is_empty());
-        let late = wrong("kill", 10, &report("kill", 10, 351.0, 601.0));
+        assert!(wrong("kill", 10, &report("kill", 10, 100.0, 200.0)).is_empty());
+        let late = wrong("kill", 10, &report("kill", 10, 101.0, 201.0));
         assert_eq!(
             late,
-            ["kill: p50 until writes: 351 ms, at most 350", "kill: p99 until writes: 601 ms, at most 600"]
+            ["kill: p50 until writes: 101 ms, at most 100", "kill: p99 until writes: 201 ms, at most 200"]
         );
     }
 
@@ -283,12 +283,12 @@ mod tests {
             "kill: 9 of 10 were followed by an acknowledged write",
             "kill: 9 of 10 were followed by a new bind",
         ];
-        assert_eq!(wrong("kill", 10, &report("kill", 9, 340.0, 400.0)), expected);
+        assert_eq!(wrong("kill", 10, &report("kill", 9, 90.0, 150.0)), expected);
     }
 
     #[test]
     fn what_was_not_measured_is_missed() {
-        let mut report = report("kill", 1, 340.0, 400.0);
+        let mut report = report("kill", 1, 90.0, 150.0);
         report["binds"] = json!({});
         let expected = ["kill: p99 until a bind: - ms, at most 1000", "kill: 0 of 1 were followed by a new bind"];
         assert_eq!(wrong("kill", 1, &report), expected);

@@ -111,15 +111,15 @@ pub(crate) fn bench(n: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    const LINE: &str = "kills of idle: n=30 gap_p50_ms=340 gap_p90_ms=361 gap_p99_ms=610 gap_max_ms=610 kubectl_p50_ms=700 \
+    const LINE: &str = "kills of idle: n=30 gap_p50_ms=90 gap_p90_ms=161 gap_p99_ms=210 gap_max_ms=210 kubectl_p50_ms=700 \
                         kubectl_max_ms=900 written=9000";
 
     #[test]
     fn half_and_nearly_all_are_judged() {
         let story = parse(LINE).unwrap().unwrap();
-        assert_eq!(story.wrong(30), ["idle: p99 of the write gap is 610 ms, at most 600"]);
-        let told = parse(&LINE.replace("gap_p99_ms=610", "gap_p99_ms=598").replace("p50_ms=340", "p50_ms=351"));
-        let expected = ["idle: 30 kills of 31 were carried out", "idle: p50 of the write gap is 351 ms, at most 350"];
+        assert_eq!(story.wrong(30), ["idle: p99 of the write gap is 210 ms, at most 200"]);
+        let told = parse(&LINE.replace("gap_p99_ms=210", "gap_p99_ms=198").replace("p50_ms=90", "p50_ms=101"));
+        let expected = ["idle: 30 kills of 31 were carried out", "idle: p50 of the write gap is 101 ms, at most 100"];
         assert_eq!(told.unwrap().unwrap().wrong(31), expected);
     }
 
