@@ -377,7 +377,7 @@ fn the_demo_application_survives_kills_and_a_drain() {
         std::fs::read_to_string(&scenario).unwrap().replace("../examples", &shipped("../examples").to_string_lossy());
     // A drain may move the only Redis, so the limit is not the subject here.
     let drain = "faults:\n- {fault: drain, target: worker, every: recovered, times: 1, for: 2s}";
-    let text = text.replace("faults:", drain).replace("limits: {failedRequests: 5%}", "");
+    let text = text.replace("faults:", drain).replace("limits: {failedRequests: 0}", "");
     std::fs::write(&scenario, text).unwrap();
     let mut command = Command::new(crate::cluster::binary());
     let output = command.args(["chaos", "run", "-o", "json", "--report"]).args([&report, &scenario]).output().unwrap();
@@ -388,8 +388,9 @@ fn the_demo_application_survives_kills_and_a_drain() {
         String::from_utf8_lossy(&output.stderr)
     );
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(result["counts"]["faults"], json!({"drain": 1, "kill": 2, "kill-pod": 1}));
+    assert_eq!(result["counts"]["faults"], json!({"crash": 1, "drain": 1, "kill": 2, "kill-pod": 1}));
     assert!(result["probes"][0]["requests"].as_u64() > Some(200), "{result}");
+    assert!(result["judged"].as_array().unwrap().contains(&json!("leaks")), "{result}");
     assert!(std::fs::read_to_string(report.join("report.html")).unwrap().contains("leader master-"));
     assert!(std::fs::read_to_string(report.join("junit.xml")).unwrap().contains(r#"failures="0" errors="0""#));
 }

@@ -1,9 +1,9 @@
-//! `cargo xtask demo`: runs a two-tier application, then rolls it and kills the leader under load.
+//! `cargo xtask demo`: runs a two-tier application, then rolls it, kills the leader and crashes a host under load.
 
 use crate::dev::{Dev, http, wait};
 use crate::setup::{self, Purpose};
 use crate::{binary, build_binaries, build_test_binaries, root, target_dir};
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -23,6 +23,13 @@ const CLIENT: &str = "{apiVersion: v1, kind: Pod, metadata: {name: client, label
 struct Requests {
     succeeded: usize,
     failures: Vec<String>,
+}
+
+impl Requests {
+    fn print(&self, way: &str) {
+        println!("Requests {way}: {}", self.succeeded + self.failures.len());
+        self.failures.iter().take(5).for_each(|failure| println!("  {failure}"));
+    }
 }
 
 fn say(text: &str) {
@@ -144,8 +151,8 @@ fn has_version(version: &str) -> impl Fn(&Value) -> bool {
     move |pod| pod["spec"]["containers"][0]["env"][0]["value"] == version
 }
 
-/// Returns the requests through the Ingress, and those by Service name.
-fn application(dev: &Dev) -> Result<[Requests; 2]> {
+/// Returns the requests during the rollout, through the Ingress and by Service name, and those during the crash.
+fn application(dev: &Dev) -> Result<[Requests; 3]> {
     let manifest = std::fs::read_to_string(root().join(MANIFEST))?;
     let addresses = deploy(dev, &manifest)?;
     dev.apply(CLIENT)?;
@@ -158,14 +165,7 @@ fn application(dev: &Dev) -> Result<[Requests; 2]> {
     print!("From this machine, curl -H 'Host: {HOST}' http://{}: {}", addresses[0].ip(), get(addresses[0])?);
 
     say("Rolling out version v2 and killing the leader, under load");
-    let stop = AtomicBool::new(false);
-    let (rolled, through_ingress) = std::thread::scope(|scope| {
-        let loading = scope.spawn(|| load(&addresses, &stop));
-        let rolled = roll(dev, &manifest.replace("value: v1", "value: v2"));
-        stop.store(true, Ordering::Relaxed);
-        (rolled, loading.join().expect("the load does not panic"))
-    });
-    rolled?;
+    let through_ingress = under_load(&addresses, || roll(dev, &manifest.replace("value: v1", "value: v2")))?;
     print!("The rollout is complete: {}", get(addresses[0])?);
     let log = dev.run(&["logs", "client"])?;
     dev.run(&["delete", "pod", "client"])?;
@@ -173,13 +173,47 @@ fn application(dev: &Dev) -> Result<[Requests; 2]> {
         succeeded: log.lines().filter(|line| line.starts_with("visit ")).count(),
         failures: log.lines().filter(|line| !line.starts_with("visit ")).map(String::from).collect(),
     };
-    let all = [through_ingress, by_name];
-    for (way, requests) in ["through the Ingress", "by Service name"].iter().zip(&all) {
-        println!("Requests {way}: {}", requests.succeeded + requests.failures.len());
-        requests.failures.iter().take(5).for_each(|failure| println!("  {failure}"));
-    }
-    println!("Failed requests: {}", all.iter().map(|requests| requests.failures.len()).sum::<usize>());
+    through_ingress.print("through the Ingress");
+    by_name.print("by Service name");
+    let during_crash = crash(dev)?;
+    during_crash.print("through the Ingress");
+    let all = [through_ingress, by_name, during_crash];
+    println!("\nFailed requests: {}", all.iter().map(|requests| requests.failures.len()).sum::<usize>());
     Ok(all)
+}
+
+fn under_load(addresses: &[SocketAddr], work: impl FnOnce() -> Result<()>) -> Result<Requests> {
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let loading = scope.spawn(|| load(addresses, &stop));
+        let result = work();
+        stop.store(true, Ordering::Relaxed);
+        result.map(|()| loading.join().expect("the load does not panic"))
+    })
+}
+
+/// Crashes a host with a replica. Redis has no second copy, so its host is spared, and receives the requests.
+fn crash(dev: &Dev) -> Result<Requests> {
+    let node = |pod: &Value| pod["spec"]["nodeName"].as_str().unwrap_or_default().to_string();
+    let redis = dev.wait_for_pods("app=redis", 1, |_| true)?.remove(0);
+    let proxy = SocketAddr::new(redis["status"]["hostIP"].as_str().unwrap_or_default().parse()?, 80);
+    let replicas = dev.wait_for_pods("app=visits", 3, |_| true)?;
+    let victim = replicas.iter().map(node).find(|name| *name != node(&redis));
+    let victim = victim.context("all replicas run on the host of Redis")?;
+    say(&format!("Crashing the host of {victim}, under load"));
+    under_load(&[proxy], || {
+        std::thread::sleep(Duration::from_secs(1));
+        let started = Instant::now();
+        dev.run(&["dev", "crash", &victim])?;
+        wait("three replicas on the other hosts", || {
+            let pods = dev.json(&["get", "pods", "-l", "app=visits"])?;
+            let is_serving =
+                |pod: &&Value| node(pod) != victim && pod["status"]["containerStatuses"][0]["ready"] == true;
+            Ok((pods["items"].as_array().into_iter().flatten().filter(is_serving).count() == 3).then_some(()))
+        })?;
+        println!("Its replica ran on another host {:.1} s later.", started.elapsed().as_secs_f64());
+        dev.run(&["dev", "start", &victim]).map(drop)
+    })
 }
 
 /// Kills the leader while pods of both versions exist.
@@ -199,8 +233,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_request_fails_during_a_rollout_and_a_failover() {
-        const NAME: &str = "no_request_fails_during_a_rollout_and_a_failover";
+    fn no_request_fails_during_a_rollout_a_failover_and_a_crash() {
+        const NAME: &str = "no_request_fails_during_a_rollout_a_failover_and_a_crash";
         if !testkit::wanted(NAME) {
             return;
         }
