@@ -113,7 +113,8 @@ pub(super) fn with_body(request: &Request<Body>, body: Body) -> Request<Body> {
 }
 
 /// Sends the request. Another endpoint is tried if the request was not sent, or if it is idempotent and its body is in
-/// memory. In these cases, an endpoint whose node becomes a suspect is not waited for.
+/// memory. An endpoint whose node becomes a suspect is not waited for if the request was not sent, or changes nothing.
+/// After a wrong suspicion, an abandoned write could arrive late, and undo a newer one.
 pub(super) async fn send(
     mut request: Request<Body>,
     upstream: &Upstream,
@@ -127,8 +128,12 @@ pub(super) async fn send(
     let (steering, mut failure) = (&client.shared.steering, BACKEND_FAILED);
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
-            target = steering.after(target, &targets);
-            load = client.shared.balancer.charge(target);
+            // A client with affinity gets the substitute that its later requests get.
+            let substitute = steering.suspects(target).then(|| first(&targets, preference, &client.shared)).flatten();
+            (target, load) = substitute.filter(|(other, _)| !steering.suspects(*other)).unwrap_or_else(|| {
+                let next = steering.after(target, &targets);
+                (next, client.shared.balancer.charge(next))
+            });
         }
         let key = client.pool.target(target, scheme, upstream);
         let pooled = if attempt == 0 { client.pool.reuse(key) } else { None };
@@ -151,13 +156,14 @@ pub(super) async fn send(
         };
         let body = if request.method().is_idempotent() { request.body().try_clone() } else { None };
         let copy = body.map(|body| with_body(&request, body));
+        let may_abandon = copy.is_some() && request.method().is_safe() && attempt + 1 < ATTEMPTS_MAX;
         let sending = async move {
             match sender {
                 Sender::Http1(mut lease) => (lease.sender.try_send_request(request).await, Some(lease)),
                 Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
             }
         };
-        let others: &[SocketAddr] = if copy.is_some() && attempt + 1 < ATTEMPTS_MAX { &targets } else { &[] };
+        let others: &[SocketAddr] = if may_abandon { &targets } else { &[] };
         let Some((result, lease)) = steering.unless_suspected(target, others, sending).await else {
             request = copy.ok_or(BACKEND_FAILED)?;
             continue;

@@ -55,7 +55,9 @@ impl Backends {
 async fn an_idempotent_request_is_repeated_with_its_body() {
     let backends = Backends::new().await;
     for method in ["GET", "PUT", "DELETE"] {
-        let (mut client, _silent) = backends.stranded(method).await;
+        let (mut client, silent) = backends.stranded(method).await;
+        // A write waits until its connection ends, as it does at the pod's eviction.
+        let _silent = (method == "GET").then_some(silent);
         let ((mut stream, head), mut body) = (accept(&backends.healthy).await, [0; 4]);
         stream.read_exact(&mut body).await.unwrap();
         assert!(head.starts_with(method) && body == *b"body", "{head}");
@@ -65,9 +67,9 @@ async fn an_idempotent_request_is_repeated_with_its_body() {
 }
 
 #[tokio::test]
-async fn another_request_is_neither_repeated_nor_ended() {
+async fn a_suspicion_neither_repeats_nor_ends_a_write() {
     let backends = Backends::new().await;
-    for method in ["POST", "PATCH"] {
+    for method in ["POST", "PATCH", "PUT", "DELETE"] {
         let (mut client, mut suspected) = backends.stranded(method).await;
         // New requests avoid the suspect, and are the only ones that the other backend receives.
         for _ in 0..4 {
