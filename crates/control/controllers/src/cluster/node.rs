@@ -208,6 +208,9 @@ fn mark_pods(pods: &[&Arc<Record>], node_is_ready: bool, context: &Context, plan
     }
 }
 
+/// A longer toleration is looked at again after a day.
+const WAIT_MAX_MS: i64 = 86_400_000;
+
 /// How long a pod may stay under a NoExecute taint, in ms; `None` for ever.
 fn may_stay_ms(pod: &Value, taint: &Value) -> Option<i64> {
     let tolerates = |toleration: &&Value| {
@@ -238,7 +241,9 @@ fn leaves_at(pod: &Value, taint: &Value, now: Timestamp) -> Option<Timestamp> {
     match may_stay_ms(pod, taint)? {
         0 => Some(added),
         // The times have whole seconds: up to one of them may not have passed yet.
-        ms => Some(arrived_at(Pod::of(pod), now).map_or(added, |arrived| arrived.max(added)).plus_ms(ms + 999)),
+        ms => Some(
+            arrived_at(Pod::of(pod), now).map_or(added, |arrived| arrived.max(added)).plus_ms(ms.saturating_add(999)),
+        ),
     }
 }
 
@@ -267,7 +272,7 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
         let applying = taints.iter().filter(|taint| !(is_pinned && is_health(taint)));
         match applying.filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
             None => {}
-            Some(at) if at > context.now => plan.wake_after(at.since_ms(context.now)),
+            Some(at) if at > context.now => plan.wake_after(at.since_ms(context.now).min(WAIT_MAX_MS)),
             Some(_) => {
                 plan.delete(&disrupted(pod_record, pod, context.now), None);
                 let message = format!("Marking for deletion Pod {}/{}", pod_record.key.namespace, pod_record.key.name);

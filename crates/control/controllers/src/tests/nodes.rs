@@ -500,3 +500,12 @@ fn a_pod_gets_its_seconds_under_an_older_taint() {
     assert_eq!(leaving(cluster.later(14_900)), [false; 2]);
     assert_eq!(leaving(cluster.later(1_200)), [true; 2]);
 }
+
+#[test]
+fn the_longest_toleration_does_not_overflow() {
+    let mut cluster = Cluster::with_pods(&["a"], json!([{"operator": "Exists"}]));
+    let tolerations = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": i64::MAX}]);
+    cluster.pod("patient", json!({"spec": {"nodeName": "a", "tolerations": tolerations}}));
+    cluster.taint("a", json!({"key": "lent", "effect": "NoExecute"}));
+    assert!(!cluster.later(60_000).is_leaving("patient"));
+}
