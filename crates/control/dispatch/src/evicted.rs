@@ -1,6 +1,6 @@
-//! The feed's entries for the terminating pods of lost nodes. Workers reset their connections to those pods.
+//! The feed's entries for the pods that were evicted or removed from lost nodes. Workers reset their connections to those pods.
 
-use netplan::model::Evicted;
+use netplan::model::{Evicted, is_evicted_by_taint};
 use objects::kinds::node::Summary;
 use objects::views::Pod;
 use objects::{Key, Record, registry};
@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct EvictedPods {
     /// The names of the nodes whose `Ready` condition is `Unknown`.
     lost: BTreeSet<String>,
+    /// The entry that each pod of those nodes would get. A pod without a grace period disappears at its eviction.
+    candidates: BTreeMap<Key, Evicted>,
     entries: BTreeMap<Key, Evicted>,
 }
 
@@ -21,11 +23,7 @@ impl EvictedPods {
         let node = header.node_name.as_ref().filter(|node| self.lost.contains(node.as_str()))?;
         // The address of a finished pod can belong to another by now.
         let is_finished = matches!(header.phase.as_deref(), Some("Succeeded" | "Failed"));
-        if header.deletion.is_none()
-            || header.pod_ips.is_empty()
-            || is_finished
-            || pod.view::<Pod>().spec().host_network()
-        {
+        if header.pod_ips.is_empty() || is_finished || pod.view::<Pod>().spec().host_network() {
             return None;
         }
         Some(Evicted { node: node.clone(), addresses: header.pod_ips.to_vec() })
@@ -39,7 +37,7 @@ impl EvictedPods {
             None => {
                 self.lost.clear();
                 nodes.extend(view.list(registry::NODE, "", None).map(|node| node.key.clone()));
-                pods.extend(self.entries.keys().cloned());
+                pods.extend(self.entries.keys().chain(self.candidates.keys()).cloned());
             }
         }
         for node in nodes {
@@ -48,6 +46,8 @@ impl EvictedPods {
             let has_changed = if is_lost { self.lost.insert(name.into()) } else { self.lost.remove(name) };
             if has_changed {
                 pods.extend(view.pods_of_node(&node.name).map(|pod| pod.key.clone()));
+                let known = self.entries.iter().chain(&self.candidates);
+                pods.extend(known.filter(|(_, entry)| entry.node == name).map(|(pod, _)| pod.clone()));
             }
         }
         if !self.lost.is_empty() || !self.entries.is_empty() {
@@ -57,7 +57,19 @@ impl EvictedPods {
     }
 
     fn update_pod(&mut self, view: &View, pod: Key) -> Option<pb::FeedEntry> {
-        let new = view.get(&pod).and_then(|record| self.project(record));
+        let record = view.get(&pod);
+        let candidate = record.and_then(|record| self.project(record));
+        let earlier = match candidate.clone() {
+            Some(entry) => self.candidates.insert(pod.clone(), entry),
+            None => self.candidates.remove(&pod),
+        };
+        let is_evicted =
+            record.is_some_and(|record| record.header.deletion.is_some() && is_evicted_by_taint(record.view()));
+        // A StatefulSet's next pod has the same name.
+        let node = record.and_then(|record| record.header.node_name.as_ref());
+        let is_removed = |entry: &Evicted| self.lost.contains(entry.node.as_str()) && node != Some(&entry.node);
+        let removed = || earlier.into_iter().chain(self.entries.get(&pod).cloned()).find(is_removed);
+        let new = candidate.filter(|_| is_evicted).or_else(removed);
         if new.as_ref() == self.entries.get(&pod) {
             return None;
         }

@@ -402,7 +402,7 @@ async fn a_request_waits_for_a_worker_that_is_reconnecting() {
 }
 
 #[test]
-fn the_feed_lists_the_terminating_pods_of_a_node_while_it_is_lost() {
+fn the_feed_lists_the_evicted_pods_of_a_node_while_it_is_lost() {
     let (mut cluster, mut evicted) = (Cluster::default(), crate::evicted::EvictedPods::default());
     let mut change = |key: Key, object: Value| {
         cluster.put(key.clone(), object);
@@ -412,17 +412,23 @@ fn the_feed_lists_the_terminating_pods_of_a_node_while_it_is_lost() {
         Vec::from_iter(entries.iter().map(|entry| format!("{}={}", entry.key, String::from_utf8_lossy(&entry.value))))
     };
     let ready = |status: &str| json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
-    let on_a = |deleted: Option<&str>, host_network: bool| {
-        let (spec, status) =
-            (json!({"nodeName": "a", "hostNetwork": host_network}), json!({"podIPs": [{"ip": "10.0.0.7"}]}));
-        json!({"metadata": {"deletionTimestamp": deleted}, "spec": spec, "status": status})
+    let on_a = |reason: Option<&str>, host_network: bool| {
+        let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": reason}]);
+        json!({
+            "metadata": {"deletionTimestamp": reason.map(|_| "2026-01-01T00:00:00Z")},
+            "spec": {"nodeName": "a", "hostNetwork": host_network},
+            "status": {"podIPs": [{"ip": "10.0.0.7"}], "conditions": conditions},
+        })
     };
-    let (deleted, entry) = (Some("2026-01-01T00:00:00Z"), r#"{"node":"a","addresses":["10.0.0.7"]}"#);
+    let (by_taint, entry) = (Some("DeletionByTaintManager"), r#"{"node":"a","addresses":["10.0.0.7"]}"#);
     assert!(change(node("a"), ready("True")).is_empty());
-    assert!(change(pod("draining"), on_a(deleted, false)).is_empty());
+    assert!(change(pod("draining"), on_a(Some("EvictionByEvictionAPI"), false)).is_empty());
     assert!(change(pod("running"), on_a(None, false)).is_empty());
-    assert_eq!(change(node("a"), ready("Unknown")), [format!("evicted/default/draining={entry}")]);
-    assert!(change(pod("host"), on_a(deleted, true)).is_empty());
-    assert_eq!(change(pod("running"), on_a(deleted, false)), [format!("evicted/default/running={entry}")]);
+    assert!(change(node("a"), ready("Unknown")).is_empty());
+    assert!(change(pod("host"), on_a(by_taint, true)).is_empty());
+    assert_eq!(change(pod("draining"), on_a(by_taint, false)), [format!("evicted/default/draining={entry}")]);
+    // It was deleted without a grace period, and created again.
+    assert_eq!(change(pod("running"), json!({"spec": {}})), [format!("evicted/default/running={entry}")]);
+    assert!(change(pod("running"), json!({"spec": {"nodeName": "b"}})).is_empty());
     assert_eq!(change(node("a"), ready("True")), ["evicted/default/draining=", "evicted/default/running="]);
 }

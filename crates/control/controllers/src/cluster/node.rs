@@ -5,6 +5,7 @@
 
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan};
+use netplan::model::is_evicted_by_taint;
 use objects::kinds::node::{Summary, condition};
 use objects::views::Pod;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
@@ -248,7 +249,13 @@ fn leaves_at(pod: &Value, taint: &Value, now: Timestamp) -> Option<Timestamp> {
 }
 
 fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>], context: &Context, plan: &mut Plan) {
-    let (mut taints, active) = (Vec::from_iter(taints), || pods.iter().filter(|pod| is_active(pod)));
+    // A pod that was already terminating when its node was lost gets the condition too. Workers then reset its connections.
+    let is_draining = |pod: &Record| {
+        let is_finished = matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"));
+        ready == "Unknown" && pod.header.deletion.is_some() && !is_finished && !is_evicted_by_taint(pod.view::<Pod>())
+    };
+    let (mut taints, active) =
+        (Vec::from_iter(taints), || pods.iter().filter(|pod| is_active(pod) || is_draining(pod)));
     let is_health = |taint: &Value| [UNREACHABLE, NOT_READY].contains(&taint.text("key"));
     if active().next().is_some() && taints.iter().any(|taint| is_health(taint)) {
         let census = context.facts.silence.census(node, context.view, context.now);
@@ -267,12 +274,16 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
         let pod = pod_record.value();
         // A pod on a local volume could not start anywhere else, so it waits for its node. An operator has replicas
         // elsewhere, and may fail over only once the pod is deleted.
-        let is_pinned = !has_operator(pod_record, context)
+        let is_pinned = is_active(pod_record)
+            && !has_operator(pod_record, context)
             && objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
         let applying = taints.iter().filter(|taint| !(is_pinned && is_health(taint)));
         match applying.filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
             None => {}
             Some(at) if at > context.now => plan.wake_after(at.since_ms(context.now).min(WAIT_MAX_MS)),
+            Some(_) if pod_record.header.deletion.is_some() => {
+                plan.update(pod_record, disrupted(pod_record, pod, context.now).value());
+            }
             Some(_) => {
                 plan.delete(&disrupted(pod_record, pod, context.now), None);
                 let message = format!("Marking for deletion Pod {}/{}", pod_record.key.namespace, pod_record.key.name);

@@ -509,3 +509,15 @@ fn the_longest_toleration_does_not_overflow() {
     cluster.taint("a", json!({"key": "lent", "effect": "NoExecute"}));
     assert!(!cluster.later(60_000).is_leaving("patient"));
 }
+
+#[test]
+fn a_terminating_pod_is_given_up_only_when_its_toleration_ends() {
+    let tolerations = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}]);
+    let (mut cluster, key) = (Cluster::with_pods(&["a"], tolerations), Key::new(registry::POD, "default", "on-a"));
+    let is_given_up =
+        |cluster: &mut Cluster| netplan::model::is_evicted_by_taint(cluster.view().get(&key).unwrap().view());
+    cluster.delete(&key, "");
+    cluster.silence("a");
+    assert!(!is_given_up(cluster.later(10_000)));
+    assert!(is_given_up(cluster.later(22_000)));
+}
