@@ -516,6 +516,16 @@ async fn a_joiner_that_cannot_be_reached_does_not_vote() {
     assert!(members.iter().all(|m| m.voter && m.lag.is_some()), "{members:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_attempt_to_join_replaces_the_learner_of_the_last() {
+    let group = Group::founded(2).await;
+    let changes = Changes::new(group.node(1));
+    for id in 10..13 {
+        changes.take_in(Joiner { id, ..joiner(2, "behind a firewall") }).await.unwrap_err();
+    }
+    assert_eq!(group.node(1).status().members.len(), 2);
+}
+
 /// openraft would give a voter 90 ms to write its vote, each time.
 #[tokio::test(start_paused = true)]
 async fn who_stands_first_is_elected_also_where_disks_are_slow() {

@@ -173,14 +173,14 @@ impl Changes {
             let seat = Seat { id, name: name.clone(), voter: false, answers: true, behind: false, peer_addr, api_addr };
             admit(&present, &seat, &replaces)?;
             self.node.add_learner(id, member).await?;
+            // Of a learner that lost its disk, or of an earlier attempt to join; a vote is not given up by who comes
+            // without one.
+            let lost = present.iter().filter(|old| old.id != id && old.name == name && !old.voter).map(|old| old.id);
+            let lost: BTreeSet<u64> = lost.collect();
+            if !lost.is_empty() {
+                self.node.change_members(BTreeSet::new(), lost).await.map_err(unfinished)?;
+            }
             if learner {
-                // Of a learner that lost its disk; a vote is not given up by who comes without one.
-                let lost =
-                    present.iter().filter(|old| old.id != id && old.name == name && !old.voter).map(|old| old.id);
-                let lost: BTreeSet<u64> = lost.collect();
-                if !lost.is_empty() {
-                    self.node.change_members(BTreeSet::new(), lost).await.map_err(unfinished)?;
-                }
                 tracing::info!(member = %name, id, "member added as a learner");
                 return Ok(());
             }
