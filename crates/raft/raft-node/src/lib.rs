@@ -23,6 +23,7 @@ mod options;
 mod pipe;
 mod progress;
 mod remains;
+mod renewal;
 mod rounds;
 mod runtime;
 mod server;

@@ -161,6 +161,11 @@ impl Log {
         shared.growth.behind(applied.min(shared.written()))
     }
 
+    /// Whether so many bytes follow a checkpoint that a peer should get a newer one: 4 MiB by default.
+    pub(crate) fn is_far_beyond(&self, checkpoint: u64) -> bool {
+        self.shared.lock().growth.behind(checkpoint) > self.checkpoints.every_bytes / 32
+    }
+
     /// What is to be done about the log's length when the newest checkpoint has the entries up to `checkpoint`.
     pub(crate) fn trim(&self, checkpoint: Option<u64>) -> Trim {
         let shared = self.shared.lock();

@@ -7,6 +7,7 @@ use crate::holds::Sending;
 use crate::log::Log;
 use crate::node::Heard;
 use crate::pipe::{Opening, Pipe};
+use crate::renewal::Renewal;
 use crate::runtime::VOTE_TIMEOUT;
 use crate::transport::{Lane, PeerReply, PeerRequest, Transport, TransportError, append_timeout};
 use crate::types::{LogId, Member, Snapshot, SnapshotData, TypeConfig, Vote, is_later};
@@ -44,6 +45,7 @@ pub(crate) struct Network {
     /// What the votes for this master tell of the voters' logs.
     pub(crate) granted: Granted,
     pub(crate) log: Log,
+    pub(crate) renewal: Arc<Renewal>,
 }
 
 pub(crate) struct Peer {
@@ -220,6 +222,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         // To encode a large state takes seconds, in vain for a peer that is down, whom openraft tries again and again.
         self.call(PeerRequest::Greet(pb::GreetRequest { to: self.to(), applied: None }), GREETING_TIMEOUT).await?;
         let ends = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        let mut cancel = std::pin::pin!(cancel);
+        let is_renewed = tokio::select! {
+            biased;
+            is_renewed = async { self.network.log.is_far_beyond(ends) && self.network.renewal.request().await } => is_renewed,
+            closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+        };
+        if is_renewed {
+            // openraft tries again, with the new one.
+            return Err(Unreachable::<TypeConfig>::from_string("a newer checkpoint replaces this one").into());
+        }
         let _sending = Sending::begin(self.network.log.clone(), self.id, ends);
         let state = snapshot.snapshot;
         let encoded = aside(move || state::snapshot::encode(&state)).await;

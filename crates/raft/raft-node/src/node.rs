@@ -30,6 +30,7 @@ use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::options::{BACKOFF, Checkpoints, Options};
+use crate::renewal::Renewal;
 use crate::rounds::Rounds;
 use crate::runtime::Runtime;
 use crate::transport::{Lane, PeerRequest, Transport, TransportError};
@@ -254,12 +255,14 @@ impl Node {
             log.purge(installed).await.map_err(Error::Storage)?;
         }
         let heard_levels = Heard::default();
+        let renewal = Arc::new(Renewal::default());
         let network = Network {
             cluster_id: options.cluster_id.clone(),
             transport: options.transport.clone(),
             heard_levels: heard_levels.clone(),
             granted: Granted::default(),
             log: log.clone(),
+            renewal: renewal.clone(),
         };
         let promises = log.clone();
         let starting = Raft::new(options.node_id, config, network, log, machine.clone());
@@ -306,7 +309,9 @@ impl Node {
         let pace = tokio::spawn(pacing::run(Arc::downgrade(&inner), inner.batcher.clone()));
         let (check, silence_max) = (inner.leader_check.clone(), Duration::from_millis(2 * max));
         let elect = tokio::spawn(early_election::keep(Arc::downgrade(&inner), check, inner.heartbeat, silence_max));
-        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet, pace, elect]);
+        let raft = inner.raft.clone();
+        let renew = tokio::spawn(async move { renewal.serve(raft).await });
+        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet, pace, elect, renew]);
         Ok(Node(inner))
     }
 

@@ -121,6 +121,7 @@ impl Transport for Nowhere {
 /// One to whoever `transport` reaches, with an empty log.
 pub(crate) fn network(transport: Arc<dyn Transport>) -> Network {
     Network {
+        renewal: Arc::default(),
         cluster_id: "test".into(),
         transport,
         heard_levels: Default::default(),
@@ -170,6 +171,8 @@ async fn who_does_not_answer_a_greeting_is_sent_no_snapshot() {
 struct Group {
     nodes: Mutex<BTreeMap<String, Node>>,
     carried: Mutex<BTreeMap<String, usize>>,
+    /// The bytes of those entries since the last snapshot. Before it, entries also probe the peer's log.
+    carried_bytes: AtomicU64,
     /// Nothing but votes arrives.
     only_votes: AtomicBool,
     /// The master whose disk takes nothing, and says nothing.
@@ -195,6 +198,10 @@ const STALL: Duration = Duration::from_secs(60);
 impl Group {
     /// A group of the first of so many masters.
     async fn founded(n: u64) -> Arc<Group> {
+        Group::founded_with(n, Checkpoints::default()).await
+    }
+
+    async fn founded_with(n: u64, checkpoints: Checkpoints) -> Arc<Group> {
         let group = Arc::new(Group::default());
         for id in 1..=n {
             let (stalled, write_ms) = (group.stalled.clone(), group.write_ms.clone());
@@ -204,7 +211,7 @@ impl Group {
             };
             let writer = spawn_task(move || [pause(), Duration::ZERO].map(tokio::time::sleep));
             let disk = group.disks.lock().entry(id).or_default().clone();
-            let node = boot_in(id, group.clone(), disk, 1, writer).await.unwrap();
+            let node = boot_with(id, group.clone(), disk, 1, writer, checkpoints).await.unwrap();
             group.nodes.lock().insert(id.to_string(), node);
         }
         group.node(1).initialize(joiner(1, "1").member).await.unwrap();
@@ -248,9 +255,14 @@ impl Transport for Group {
             && !append.entries.is_empty()
         {
             *self.carried.lock().entry(addr.to_string()).or_default() += 1;
+            self.carried_bytes
+                .fetch_add(append.entries.iter().map(|entry| entry.len() as u64).sum(), Ordering::Relaxed);
             if addr == "3" && self.garbles.load(Ordering::Relaxed) {
                 append.entries.iter_mut().for_each(garble);
             }
+        }
+        if matches!(request, PeerRequest::Snapshot { .. }) {
+            self.carried_bytes.store(0, Ordering::Relaxed);
         }
         let is_vote = matches!(&request, PeerRequest::Vote(_) | PeerRequest::TransferLeader(_));
         if self.only_votes.load(Ordering::Relaxed) && !is_vote {
@@ -291,12 +303,23 @@ async fn boot_in(
     feature_level: u32,
     spawn_writer: Spawn,
 ) -> Result<Node, Error> {
+    boot_with(node_id, transport, disk, feature_level, spawn_writer, Checkpoints::default()).await
+}
+
+async fn boot_with(
+    node_id: u64,
+    transport: Arc<dyn Transport>,
+    disk: Arc<dyn Disk>,
+    feature_level: u32,
+    spawn_writer: Spawn,
+    checkpoints: Checkpoints,
+) -> Result<Node, Error> {
     let options = Options {
         cluster_id: "test".into(),
         node_id,
         name: format!("master-{node_id}"),
         profile: Profile::Lan,
-        checkpoints: Checkpoints::default(),
+        checkpoints,
         seed: node_id,
         disk,
         transport,
@@ -524,6 +547,23 @@ async fn each_attempt_to_join_replaces_the_learner_of_the_last() {
         changes.take_in(Joiner { id, ..joiner(2, "behind a firewall") }).await.unwrap_err();
     }
     assert_eq!(group.node(1).status().members.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_gets_a_new_checkpoint_instead_of_the_entries_since_an_old_one() {
+    let bounds = Checkpoints { every_bytes: 256_000, kept_bytes: 20_000, ..Checkpoints::default() };
+    let group = Group::founded_with(2, bounds).await;
+    for i in 0..45 {
+        let name = format!("n{i}");
+        let node = objects::json!({"metadata": {"name": name, "annotations": {"a": "x".repeat(10_000)}}});
+        let (key, object) = (objects::Key::new(objects::registry::NODE, "", &name), objects::record::encode(&node));
+        let txn = state::Txn { ops: vec![state::Op::Create { key, object }], ..Default::default() };
+        group.node(1).store().propose(txn).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Changes::new(group.node(1)).take_in(joiner(2, "2")).await.unwrap();
+    let carried = group.carried_bytes.load(Ordering::Relaxed);
+    assert!(carried < 10_000, "{carried} bytes of entries");
 }
 
 /// openraft would give a voter 90 ms to write its vote, each time.
