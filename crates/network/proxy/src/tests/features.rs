@@ -221,6 +221,8 @@ async fn routes(case: &Case, identity: &Identity, received: &Received) -> Arc<Ro
 /// The response, or as much of it as arrives before the connection fails or is upgraded.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
     drop(stream.write_all(request.as_bytes()).await);
+    // A TLS stream keeps what its socket does not accept at once.
+    drop(stream.flush().await);
     let mut response = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
         response.push(byte);
