@@ -447,7 +447,8 @@ impl Plan {
             }
         }
         played?;
-        if let Some(before) = before.filter(|_| run.interrupted.is_none() && !*self.stop.borrow()) {
+        let is_complete = run.interrupted.is_none() && !*self.stop.borrow();
+        if is_complete && let Some(before) = before {
             run.leaks = Some(census::leaks(world, &stage.target, &before).await?);
         }
         Ok(())

@@ -143,7 +143,9 @@ impl Prober {
         }
         let (at_us, error) = (world.recorder.now_us(), self.send(n, source.as_ref()).await.err());
         let took_us = world.recorder.now_us() - at_us;
-        if let Some(source) = source.filter(|_| error.is_some()) {
+        if error.is_some()
+            && let Some(source) = source
+        {
             let was_harmed = world.is_harmed(&source.node);
             tokio::time::sleep(CRASH_MAX).await;
             if was_harmed || !source.process.is_alive() {

@@ -90,7 +90,9 @@ impl Target {
             bail!("limits.memoryGrowth: requires a development cluster that was created as root; remove the limit");
         }
         let mut probes = scenario.application.iter().flat_map(|application| &application.probes);
-        if let Some(i) = probes.position(|probe| probe.from.is_some()).filter(|_| !self.has_containers()) {
+        if !self.has_containers()
+            && let Some(i) = probes.position(|probe| probe.from.is_some())
+        {
             bail!("application.probes[{i}].from: requires a development cluster with containerd; remove `from`");
         }
         if let Target::Dev(cluster) = self {

@@ -69,7 +69,7 @@ impl EvictedPods {
         let node = record.and_then(|record| record.header.node_name.as_ref());
         let is_removed = |entry: &Evicted| self.lost.contains(entry.node.as_str()) && node != Some(&entry.node);
         let removed = || earlier.into_iter().chain(self.entries.get(&pod).cloned()).find(is_removed);
-        let new = candidate.filter(|_| is_evicted).or_else(removed);
+        let new = if is_evicted && candidate.is_some() { candidate } else { removed() };
         if new.as_ref() == self.entries.get(&pod) {
             return None;
         }
