@@ -1,6 +1,7 @@
 //! The feed's entries for the pods that were evicted or removed from lost nodes. Workers reset their connections to those pods.
 
-use netplan::model::{Evicted, is_evicted_by_taint};
+use netplan::model::Evicted;
+use objects::kinds::lifecycle::is_evicted_by_taint;
 use objects::kinds::node::Summary;
 use objects::views::Pod;
 use objects::{Key, Record, registry};

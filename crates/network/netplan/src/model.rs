@@ -356,8 +356,3 @@ pub struct Evicted {
     pub node: CompactString,
     pub addresses: Vec<IpAddr>,
 }
-
-/// Whether the leader has given a pod up. A pod that is only terminating can still be draining its connections.
-pub fn is_evicted_by_taint(pod: objects::views::Pod) -> bool {
-    pod.status().conditions().find("DisruptionTarget").reason() == "DeletionByTaintManager"
-}

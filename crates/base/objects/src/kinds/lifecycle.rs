@@ -127,6 +127,11 @@ pub fn apply_readiness_gates(pod: &mut Value, old: &Value, now: Option<Timestamp
     Pod::edit(pod).status().conditions().replace(ready);
 }
 
+/// Whether the leader has given a pod up. A pod that is only terminating can still be draining its connections.
+pub fn is_evicted_by_taint(pod: crate::views::Pod) -> bool {
+    pod.status().conditions().find("DisruptionTarget").reason() == "DeletionByTaintManager"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@
 
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan};
-use netplan::model::is_evicted_by_taint;
+use objects::kinds::lifecycle::is_evicted_by_taint;
 use objects::kinds::node::{Summary, condition};
 use objects::views::Pod;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};

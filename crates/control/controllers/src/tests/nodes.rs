@@ -514,8 +514,9 @@ fn the_longest_toleration_does_not_overflow() {
 fn a_terminating_pod_is_given_up_only_when_its_toleration_ends() {
     let tolerations = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}]);
     let (mut cluster, key) = (Cluster::with_pods(&["a"], tolerations), Key::new(registry::POD, "default", "on-a"));
-    let is_given_up =
-        |cluster: &mut Cluster| netplan::model::is_evicted_by_taint(cluster.view().get(&key).unwrap().view());
+    let is_given_up = |cluster: &mut Cluster| {
+        objects::kinds::lifecycle::is_evicted_by_taint(cluster.view().get(&key).unwrap().view())
+    };
     cluster.delete(&key, "");
     cluster.silence("a");
     assert!(!is_given_up(cluster.later(10_000)));
