@@ -123,7 +123,7 @@ impl Network {
         links.iter().for_each(|link| *cut.entry(*link).or_default() += 1);
     }
 
-    /// Makes these cut links refuse calls until they are mended.
+    /// Makes these partitioned links refuse connections until the partition is removed.
     pub(crate) fn reject(&self, links: &[(usize, usize)]) {
         self.inner.lock().rejecting.extend(links);
     }

@@ -42,9 +42,9 @@ const HELP: &str = "\
 cargo xtask demo [--release]
                             installs what is missing, builds, starts three
                             masters and three workers, runs nginx and Redis,
-                            rolls nginx and kills the leader under load, and
-                            leaves the cluster running; uses the test build,
-                            unless --release is passed
+                            rolls nginx, kills the leader and crashes a host
+                            under load, and leaves the cluster running; uses the
+                            test build, unless --release is passed
 cargo xtask test [--quick] [--no-skips]
                             the gate: formatting, clippy, generated files, logic
                             tests and the main cluster tests, which --quick
