@@ -1,17 +1,26 @@
 //! kubeconfig files: written for administrators, read by our own verbs.
 
+use crate::credentials::FileVersion;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Access, Kubeconfig, Login};
 use objects::json;
 use pki::Credential;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 /// The logins of the kubeconfigs that `read` has loaded, each with its cluster's CA. `Access` is public API of the
 /// `client` crate, so it cannot gain a field for this.
 static LOGINS: Mutex<Vec<(String, Login)>> = Mutex::new(Vec::new());
+/// The files of those that authenticate with a certificate alone, by their cluster's CA.
+static FILES: Mutex<BTreeMap<String, FileVersion>> = Mutex::new(BTreeMap::new());
+
+/// The kubeconfig from which `access` was read or derived, as it was then. `None` for a token login or a pipe.
+pub(crate) fn file_of(access: &Access) -> Option<FileVersion> {
+    FILES.lock().unwrap_or_else(PoisonError::into_inner).get(&access.ca).cloned()
+}
 
 /// The token login of the kubeconfig from which `access` was read or derived.
 pub fn login(access: &Access) -> Option<Login> {
@@ -38,6 +47,8 @@ pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Cr
 
 /// How our own verbs reach the cluster.
 pub fn read(path: &Path) -> Result<Access> {
+    // The version is taken first, so that a change during the read is not missed.
+    let version = FileVersion::of(path);
     let Kubeconfig { access, login } = Kubeconfig::read(path, None).with_context(|| match path.exists() {
         true => format!("cannot load kubeconfig {}", path.display()),
         false => {
@@ -49,6 +60,11 @@ pub fn read(path: &Path) -> Result<Access> {
     if access.ca.is_empty() {
         let why = "neither certificate-authority-data nor certificate-authority is set";
         anyhow::bail!("cannot load kubeconfig {}: invalid kubeconfig: {why}", path.display());
+    }
+    if login.is_none()
+        && let Ok(version) = version
+    {
+        FILES.lock().unwrap_or_else(PoisonError::into_inner).insert(access.ca.clone(), version);
     }
     LOGINS.lock().unwrap_or_else(PoisonError::into_inner).extend(login.map(|login| (access.ca.clone(), login)));
     Ok(access)

@@ -4,6 +4,7 @@
 pub mod output;
 
 pub mod connection;
+pub mod credentials;
 mod default_kubeconfig;
 pub mod discovery;
 pub mod exec;

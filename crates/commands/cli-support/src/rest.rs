@@ -1,13 +1,13 @@
 //! REST requests to Balsa or Kubernetes with the credentials of a kubeconfig. A request moves to the next server if one
 //! is unavailable, so it must be safe to repeat.
 
+use crate::credentials::Credentials;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use client::{Access, Login};
 use http::{Method, Response, StatusCode, header};
 use objects::Value;
 use objects::views::Status;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ const RESPONSE_BYTES_MAX: usize = 512 << 20;
 pub struct Rest {
     servers: Vec<String>,
     login: Option<Login>,
-    call: outbound::Call,
+    credentials: Credentials,
+    timeout: Duration,
     /// The server that responded last.
     preferred: AtomicUsize,
 }
@@ -40,21 +41,14 @@ pub fn document(response: &Response<Bytes>) -> Result<Value> {
     serde_json::from_slice(response.body()).context("the response is not JSON")
 }
 
-/// The kubeconfig's CA and certificate.
-pub fn trust(access: &Access) -> Result<outbound::Trust> {
-    let credential = access.identity.clone().map(|own| pki::Credential { certificate: own.certificate, key: own.key });
-    let system = if access.ca.is_empty() { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
-    Ok(outbound::Trust(Arc::new(pki::tls::user_client(credential.as_ref(), &access.ca, system)?)))
-}
-
 impl Rest {
     /// `timeout` applies to each server.
     pub fn new(access: &Access, login: Option<Login>, timeout: Duration) -> Result<Rest> {
-        let trust = Some(trust(access)?);
         Ok(Rest {
             servers: access.servers.iter().map(|server| server.address.clone()).collect(),
             login,
-            call: outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX },
+            credentials: Credentials::of(access)?,
+            timeout,
             preferred: AtomicUsize::new(0),
         })
     }
@@ -62,6 +56,13 @@ impl Rest {
     /// For a cluster that `kubeconfig::read` has loaded.
     pub fn of(access: &Access, timeout: Duration) -> Result<Rest> {
         Rest::new(access, crate::kubeconfig::login(access), timeout)
+    }
+
+    /// For other connections to the same cluster: the kubeconfig's current credentials, and first the server that responded last.
+    pub fn access(&self) -> Access {
+        let mut access = self.credentials.access();
+        access.servers.rotate_left(self.preferred.load(Ordering::Relaxed));
+        access
     }
 
     /// Fails only if no server is available.
@@ -75,7 +76,9 @@ impl Rest {
             if let Some(login) = &self.login {
                 request = request.header(header::AUTHORIZATION, login.authorization().await?);
             }
-            let response = match self.call.send(request.body(body.clone())?).await {
+            let trust = Some(self.credentials.trust());
+            let call = outbound::Call { trust, timeout: self.timeout, response_bytes_max: RESPONSE_BYTES_MAX };
+            let response = match call.send(request.body(body.clone())?).await {
                 Ok(response) => response,
                 Err(error) => {
                     failure.get_or_insert_with(|| format!("no master can be reached: {}: {error}", self.servers[at]));

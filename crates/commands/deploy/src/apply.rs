@@ -194,7 +194,7 @@ impl Executor<'_> {
     }
 
     async fn copy(&self, volume: &Volume, workload: &Value) -> Result<()> {
-        volume_copy::fill_claim(&self.project.cluster.access, volume, workload, self.timeout).await
+        volume_copy::fill_claim(&self.project.cluster.rest.access(), volume, workload, self.timeout).await
     }
 
     async fn last_lines(&self, pod: &Value) -> Option<String> {

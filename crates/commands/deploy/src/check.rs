@@ -59,7 +59,8 @@ pub(crate) fn pod_of(workload: &Value) -> Value {
 pub(crate) async fn try_pod(project: &Project, live: Live<'_>, trial: Trial<'_>) -> Result<Option<TryPodResponse>> {
     let (pod, node) = (trial.pod.to_string().into(), trial.node.into());
     let request = TryPodRequest { namespace: namespace(live).into(), pod, node, skip_image: trial.skips_image };
-    match project.cluster.grpc.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await {
+    match project.cluster.grpc().call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await
+    {
         Ok(response) => Ok(Some(response)),
         Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => Ok(None),
         Err(error) => Err(anyhow!("its pod would be rejected: {error}")),
@@ -115,8 +116,8 @@ impl Checker<'_> {
     async fn predict(&self, objects: &[Value]) -> Result<Vec<Placement>, String> {
         let objects = objects.iter().map(|object| object.to_string().into()).collect();
         let request = PlanRequest { namespace: self.live.namespace.into(), objects };
-        let plan =
-            self.project.cluster.grpc.call(async |channel| ObserveClient::new(channel).plan(request.clone()).await);
+        let grpc = self.project.cluster.grpc();
+        let plan = grpc.call(async |channel| ObserveClient::new(channel).plan(request.clone()).await);
         plan.await.map(|plan| plan.placements).map_err(|error| error.to_string())
     }
 

@@ -6,7 +6,7 @@ use crate::ports::Pool;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
 use cli_support::rest::{self, JSON, Rest};
-use client::{Access, Client};
+use client::Client;
 use compose::{Located, Source};
 use http::{Method, StatusCode};
 use image_build::Remote;
@@ -20,10 +20,8 @@ const DOCKERFILES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
 /// The connections to a cluster.
 pub(crate) struct Cluster {
-    pub(crate) access: Access,
     pub(crate) address: String,
     pub(crate) rest: Rest,
-    pub(crate) grpc: Client,
     pub(crate) registry: Remote,
 }
 
@@ -61,9 +59,13 @@ impl Cluster {
     pub(crate) async fn connect(at: &Where) -> Result<Cluster> {
         let access = at.access()?;
         let (rest, registry) = (Rest::of(&access, REQUEST_MAX)?, Remote::new(&access)?);
+        Ok(Cluster { address: target::connect(&rest, &access).await?, rest, registry })
+    }
+
+    pub(crate) fn grpc(&self) -> Client {
+        let access = self.rest.access();
         let patience = client::Patience { answer: std::time::Duration::from_secs(1_800), ..client::Patience::once() };
-        let grpc = Client::with_patience(access.clone(), patience).with_login(cli_support::kubeconfig::login(&access));
-        Ok(Cluster { address: target::connect(&rest, &access).await?, access, rest, grpc, registry })
+        Client::with_patience(access.clone(), patience).with_login(cli_support::kubeconfig::login(&access))
     }
 
     pub(crate) async fn create(&self, path: &str, object: &Value) -> Result<Value> {
@@ -95,7 +97,7 @@ impl Cluster {
             ensure!(oci::is_component(namespace), "--namespace: {namespace:?} is not a valid name");
             return Ok(namespace.into());
         }
-        let mut candidates = Vec::from_iter(self.access.namespace.clone().filter(|name| name != "default"));
+        let mut candidates = Vec::from_iter(self.rest.access().namespace.filter(|name| name != "default"));
         candidates.push(located.namespace.clone());
         let earlier = located.earlier_namespace();
         if candidates.len() > 1 || earlier.is_some() {

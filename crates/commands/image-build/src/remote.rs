@@ -4,6 +4,7 @@ use crate::Settings;
 use crate::saved::Config;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use cli_support::credentials::Credentials;
 use cli_support::progress::{Progress, size};
 use cli_support::rest;
 use client::{Access, Login};
@@ -83,11 +84,11 @@ fn succeeded(response: Response<Bytes>) -> Result<Response<Bytes>> {
 
 impl Remote {
     pub fn new(access: &Access) -> Result<Remote> {
-        let trust = rest::trust(access)?;
+        let credentials = Credentials::of(access)?;
         Ok(Remote {
             servers: access.servers.iter().map(|server| server.address.clone()).collect(),
             login: cli_support::kubeconfig::login(access),
-            client: streaming::Client::new(move || Ok(trust.clone()), None),
+            client: streaming::Client::new(move || Ok(credentials.trust()), None),
             preferred: Cell::new(0),
         })
     }

@@ -61,7 +61,7 @@ pub(super) async fn exec(args: &Exec) -> Result<i32> {
         stdin: true,
         tty: !args.no_tty && cli_support::exec::has_terminal(),
     };
-    cli_support::exec::run(&project.cluster.access, start).await
+    cli_support::exec::run(&project.cluster.rest.access(), start).await
 }
 
 /// A Deployment or a DaemonSet replaces its pods as in an update. A Job replaces those that are deleted.

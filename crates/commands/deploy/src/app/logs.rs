@@ -62,12 +62,12 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             last.extend(lines.iter().cloned());
             last.drain(..last.len().saturating_sub(n_lines));
         };
-        let searched = cli_support::logs::search(&project.cluster.access, earlier, keep).await;
+        let searched = cli_support::logs::search(&project.cluster.rest.access(), earlier, keep).await;
         last.iter().for_each(print);
         if !args.follow {
             return searched;
         }
     }
     request.follow = args.follow;
-    cli_support::logs::search(&project.cluster.access, request, |lines| lines.iter().for_each(print)).await
+    cli_support::logs::search(&project.cluster.rest.access(), request, |lines| lines.iter().for_each(print)).await
 }

@@ -87,9 +87,9 @@ impl Scope {
             (Some(namespace), _) => namespace.clone(),
             (None, Some(located)) => cluster.namespace_of(located, None).await?,
             (None, None) => cluster
-                .access
+                .rest
+                .access()
                 .namespace
-                .clone()
                 .context("this directory has no Compose file and no Dockerfile; pass --namespace")?,
         };
         let names = cluster.projects(&namespace).await?.with_context(|| {

@@ -134,7 +134,7 @@ async fn wait(project: &Project, pod: &Value, timeout: Duration, is_reached: fn(
 async fn print_log(project: &Project, pod: &Value, follow: bool) -> Result<()> {
     let request =
         LogsRequest { namespace: project.namespace.clone(), pod: name(pod).into(), follow, ..LogsRequest::default() };
-    let mut client = cli_support::connection::objects_client(project.cluster.grpc.connect().await?);
+    let mut client = cli_support::connection::objects_client(project.cluster.grpc().connect().await?);
     let failed = |status: tonic::Status| anyhow!("{}", status.message());
     let mut chunks = client.logs(request).await.map_err(failed)?.into_inner();
     while let Some(chunk) = chunks.message().await.map_err(failed)? {
@@ -155,7 +155,7 @@ async fn follow(project: &Project, pod: &Value, streams: Streams, timeout: Durat
         let (namespace, pod) = (project.namespace.clone(), name(pod).into());
         let start = ExecStart { namespace, pod, stdin: true, tty: streams.is_terminal, ..ExecStart::default() };
         // The command can have exited meanwhile, and its status then has the result.
-        if let Err(error) = cli_support::exec::run(&project.cluster.access, start).await {
+        if let Err(error) = cli_support::exec::run(&project.cluster.rest.access(), start).await {
             wait(project, &started, Duration::from_secs(3), pods::has_finished).await.map_err(|_| error)?;
         }
     }
@@ -216,7 +216,7 @@ pub(super) async fn run(args: &Args) -> Result<i32> {
             if object::is_running(&wait(&project, &idle, args.timeout, has_started).await?) {
                 let (namespace, stdin, tty) = (project.namespace.clone(), streams.has_input, streams.is_terminal);
                 let exec = ExecStart { namespace, pod: name.clone(), command, stdin, tty, ..ExecStart::default() };
-                return cli_support::exec::run(&project.cluster.access, exec).await;
+                return cli_support::exec::run(&project.cluster.rest.access(), exec).await;
             }
             remove(&project, &mut created).await?;
         }
