@@ -112,7 +112,7 @@ fn table(crashes: &[Crash]) -> [(&'static str, String, bool); 4] {
         ),
         (
             "A pool address of the host",
-            format!("silent for {median_gap:.0?} at the median, and {gap:.0?} at most"),
+            format!("silent for {} ms at the median, and {} ms at most", median_gap.as_millis(), gap.as_millis()),
             gap <= POOL_GAP_MAX,
         ),
         (
