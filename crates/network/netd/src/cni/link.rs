@@ -2,12 +2,13 @@
 //! has a thread of its own.
 
 use super::addresses::gateway;
+use futures::TryStreamExt;
 use ipnet::IpNet;
 use netplan::BRIDGE;
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::address::AddressHeaderFlags;
-use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridgePort, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use std::fs::File;
 use std::io;
@@ -116,6 +117,20 @@ pub(super) fn remove(namespace: &File, addresses: &[IpNet]) -> io::Result<()> {
                 }
             };
             pod.address().del(message).execute().await.map_err(failed("remove the pod's address"))?;
+        }
+        Ok(())
+    })
+}
+
+/// Deletes a port of the bridge, unless the kernel has done so. Any other link of this name stays.
+pub(super) fn delete_port(name: &str) -> io::Result<()> {
+    let (Ok(index), Ok(bridge)) = (if_nametoindex(name), if_nametoindex(BRIDGE)) else { return Ok(()) };
+    on_own_thread(async || {
+        let host = connect()?;
+        let mut links = host.link().get().match_index(index).execute();
+        let link = links.try_next().await.map_err(failed("read the pod's port"))?;
+        if link.is_some_and(|link| link.attributes.contains(&LinkAttribute::Controller(bridge))) {
+            host.link().del(index).execute().await.map_err(failed("delete the pod's port"))?;
         }
         Ok(())
     })
