@@ -111,7 +111,10 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
             write_endpoints(Service::of(&service), labels, &groups, stored, &mut plan);
         }
         _ => {
-            slices::delete_all(key, &[SLICE_CONTROLLER], view, &mut plan);
+            // A Service that loses its selector keeps its slices, so it has endpoints until the user replaces them.
+            if Service::of(&service).spec().type_() == ServiceType::ExternalName {
+                slices::delete_all(key, &[SLICE_CONTROLLER], view, &mut plan);
+            }
             let is_mirrored = |one: &&Arc<Record>| {
                 one.header.deletion.is_none() && one.header.labels.get(SKIP_MIRROR).is_none_or(|skip| skip != "true")
             };

@@ -142,6 +142,19 @@ fn the_endpoints_of_a_service_without_a_selector_are_mirrored() {
 }
 
 #[test]
+fn a_service_that_loses_its_selector_keeps_its_slices_until_they_are_deleted() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let service = cluster.service("db", json!({}));
+    cluster.backend(1, json!({}));
+    let slice = cluster.slices("db").remove(0);
+    cluster.patch(&service, json!({"spec": {"selector": null}}));
+    cluster.delete(&Key { kind: registry::ENDPOINTS, ..service }, "");
+    assert_eq!(cluster.endpoints("db"), ["10.244.0.1:80 ready serving"]);
+    cluster.delete(&Key::new(registry::ENDPOINT_SLICE, "default", slice.text("metadata.name")), "");
+    assert_eq!(cluster.endpoints("db"), [""; 0]);
+}
+
+#[test]
 fn the_api_service_leads_to_the_live_masters() {
     let mut cluster = Cluster::with_services(json!({}));
     cluster.facts.masters = Some(vec![([192, 0, 2, 1], 6_443).into(), ([192, 0, 2, 2], 6_443).into()]);
