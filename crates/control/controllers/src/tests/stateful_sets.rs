@@ -48,6 +48,22 @@ fn an_update_goes_down_to_the_partition_and_a_rollback_reuses_its_revision() {
 }
 
 #[test]
+fn a_new_template_replaces_the_only_pod_while_it_is_unready_only_if_nothing_runs_in_it() {
+    let (running, waiting) = (json!([{"state": {"running": {}}}]), json!([{"state": {"waiting": {}}}]));
+    for (status, tags) in [
+        (json!({"phase": "Running", "containerStatuses": running}), "1"),
+        (json!({"phase": "Pending", "initContainerStatuses": running, "containerStatuses": waiting}), "1"),
+        (json!({"phase": "Running", "containerStatuses": waiting}), "2"),
+        (json!({"phase": "Pending"}), "2"),
+    ] {
+        let mut cluster = Cluster::at_level_2();
+        let set = cluster.workload(registry::STATEFUL_SET, json!({}));
+        cluster.patch(&key(registry::POD, "w-0"), json!({"status": status}));
+        assert_eq!(cluster.set_image(&set, "i:2").tags(), tags, "{status}");
+    }
+}
+
+#[test]
 fn on_delete_updates_only_deleted_pods() {
     let mut cluster = Cluster::at_level_2();
     let set = cluster

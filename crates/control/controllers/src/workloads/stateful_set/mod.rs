@@ -15,7 +15,7 @@ use crate::{Context, Definition, Plan};
 use objects::kinds::stateful_set::volumes;
 use objects::kinds::workload::scaled;
 use objects::selector::Selector;
-use objects::views::{Object, Pod, PodManagementPolicy, PodTemplateSpec, StatefulSet, UpdateStrategy};
+use objects::views::{Object, Pod, PodManagementPolicy, PodPhase, PodTemplateSpec, StatefulSet, UpdateStrategy};
 use objects::{Key, Record, Value, registry};
 use state::{Event, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +71,15 @@ fn ordinal(set: &str, pod: &str) -> Option<i64> {
 
 fn is_at(pod: &Record, revision: &Revision) -> bool {
     pod.header.labels.get(HASH_LABEL).is_some_and(|label| label == revision.name())
+}
+
+fn has_running_container(pod: Pod) -> bool {
+    let status = pod.status();
+    if status.container_statuses().is_empty() {
+        return status.phase() == PodPhase::Running;
+    }
+    let mut containers = status.init_container_statuses().iter().chain(status.container_statuses().iter());
+    containers.any(|container| container.state().running().is_set())
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -163,12 +172,11 @@ impl Set<'_> {
     }
 
     fn is_stuck(&self, ordinal: i64, pod: &Record) -> bool {
-        let is_first_rollout = self.pods.len() == 1 && self.available.is_empty();
-        self.rolls()
-            && ordinal >= self.partition()
-            && !pod.header.ready
-            && !is_at(pod, self.update)
-            && (is_first_rollout || !is_at(pod, self.current))
+        if !self.rolls() || ordinal < self.partition() || pod.header.ready || is_at(pod, self.update) {
+            return false;
+        }
+        // The first revision is the current one even if it is broken. A pod of it that runs may be recovering its data.
+        !is_at(pod, self.current) || (self.pods.len() == 1 && !has_running_container(pod.view()))
     }
 
     fn create(&self, ordinal: i64, room: &mut Option<usize>, context: &mut Context, plan: &mut Plan) {
