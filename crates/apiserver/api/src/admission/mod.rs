@@ -9,7 +9,7 @@ pub mod quota;
 
 use authz::{Attributes, Identity, Verdict};
 use objects::resources::sizes;
-use objects::views::{Pod, PriorityClass, ServiceAccount};
+use objects::views::{LimitRange, Pod, PriorityClass, ServiceAccount};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
 
@@ -119,7 +119,16 @@ pub(crate) fn validate(
         custom::check_definition(object, old, errors);
     }
     crate::hooks::check_expressions(kind, object, errors);
+    if kind.id == registry::LIMIT_RANGE && has_defaults_for_claims(LimitRange::of(object)) {
+        // An older master would give these defaults to containers.
+        require_level(view, 6, "a LimitRange with defaults for claims")?;
+    }
     level_4::require(kind, object, old, view)
+}
+
+fn has_defaults_for_claims(range: LimitRange) -> bool {
+    let mut of_claims = range.spec().limits().iter().filter(|limit| limit.type_() == "PersistentVolumeClaim");
+    of_claims.any(|limit| limit.default().is_set() || limit.default_request().is_set())
 }
 
 /// Fails while the cluster may have a master that would mishandle `what`.

@@ -1,4 +1,4 @@
-//! What a cluster accepts and applies before and after it reaches feature level 4.
+//! What a cluster accepts and applies before and after it reaches a feature level.
 
 use super::*;
 
@@ -74,4 +74,17 @@ fn an_ingress_with_a_restriction_stays_closed_until_level_4() {
     cluster.state.raise(4);
     let after = edge_config::nginx::read(&ingress, &cluster.view());
     assert!(!after.is_closed && after.options.is_some() && after.problems.is_empty(), "{after:?}");
+}
+
+#[test]
+fn defaults_for_claims_need_level_6_and_reach_no_container() {
+    let limit = json!({"type": "PersistentVolumeClaim", "max": {"storage": "2Gi"}, "default": {"storage": "1Gi"}});
+    let create =
+        request(Verb::Create, "limitranges", "", json!({"metadata": {"name": "a"}, "spec": {"limits": [limit]}}));
+    let mut cluster = at_level_3();
+    assert_eq!(cluster.run(&create).unwrap_err().code, 503);
+    cluster.state.raise(6);
+    cluster.object(&create);
+    let pod = cluster.object(&request(Verb::Create, "pods", "", pod("a")));
+    assert!(!pod["spec"]["containers"].to_string().contains("storage"), "{pod}");
 }

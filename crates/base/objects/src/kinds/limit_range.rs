@@ -54,8 +54,8 @@ fn validate(range: &Value, errors: &mut FieldErrors) {
         super::require(limit, path, &["type"], errors);
         validate::one_of(limit, path, "type", &["Container", "PersistentVolumeClaim", "Pod"], errors);
         for (at, lower) in ASCENDING.iter().enumerate() {
-            if limit.text("type") != "Container" && lower.starts_with("default") && !limit.at(lower).is_null() {
-                errors.forbidden(format!("{path}.{lower}"), "may be specified only when `type` is 'Container'");
+            if limit.text("type") == "Pod" && lower.starts_with("default") && !limit.at(lower).is_null() {
+                errors.forbidden(format!("{path}.{lower}"), "may not be specified when `type` is 'Pod'");
             }
             let uppers: Vec<_> = ASCENDING[at + 1..].iter().map(|upper| (upper, amounts(limit.at(upper)))).collect();
             for (name, amount) in amounts(limit.at(lower)) {
@@ -75,7 +75,7 @@ fn validate(range: &Value, errors: &mut FieldErrors) {
 
 /// Gives the containers of a new pod the default requests and limits.
 pub fn give_defaults(range: &Value, pod: &mut Value, budget: &mut Budget) -> Result<(), Exhausted> {
-    for limit in LimitRange::of(range).spec().limits() {
+    for limit in LimitRange::of(range).spec().limits().iter().filter(|limit| limit.type_() == "Container") {
         for list in LISTS {
             for container in items_mut(pod, list) {
                 budget.spend_on_copy(&limit.default().tree())?;
