@@ -53,12 +53,21 @@ pub(crate) fn next_to_stop<'a>(pod: Pod, world: &'a World, is_overdue: bool) -> 
     running().filter(|one| Some(rank(one)) == last).collect()
 }
 
+/// Whether a container that is stopped because its sandbox was lost has not done its work, whatever its exit code.
+///
+/// The kubelet selects the containers to restart before it stops them. If the pod has init containers, it selects only
+/// those, and the exit codes of the others decide later.
+pub(crate) fn must_rerun(pod: Pod, container: &str) -> bool {
+    let inits = pod.spec().init_containers();
+    inits.is_empty() || inits.iter().any(|init| init.name() == container)
+}
+
 /// Takes over the containers that an earlier worker process was stopping because their sandbox was lost.
 pub(crate) fn resume(pod: Pod, memory: &mut Memory) {
     let status = pod.status();
     if status.conditions().find("PodReadyToStartContainers").status() == ConditionStatus::False {
         let all = status.init_container_statuses().iter().chain(status.container_statuses().iter());
-        let running = all.filter(|one| one.state().running().is_set());
+        let running = all.filter(|one| one.state().running().is_set() && must_rerun(pod, one.name()));
         memory.interrupted.extend(running.map(|one| (one.container_id().to_string(), Timestamp(0))));
     }
 }

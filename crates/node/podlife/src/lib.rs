@@ -406,7 +406,8 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         Some(sandbox) if sandbox.ready => {}
         Some(_) if world.containers.iter().any(must_be_stopped) => {
             // The sandbox died under its containers. They stop gracefully, and start over in a new one.
-            for running in world.containers.iter().filter(|one| must_be_stopped(one)) {
+            let is_interrupted = |one: &&Observed| must_be_stopped(one) && ending::must_rerun(Pod::of(pod), &one.name);
+            for running in world.containers.iter().filter(is_interrupted) {
                 memory.interrupted.entry(running.id.clone()).or_insert(now);
             }
             return stop_all(pod, world, grace(pod), memory, now, step);

@@ -282,8 +282,6 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     let overdue =
         is_overdue.then_some(("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"));
     let cause = memory.evicted.as_deref().map(|why| (crate::shutdown::reason_of(why), why)).or(overdue);
-    let was_cut_short =
-        !world.has_ready_sandbox() && mains.iter().any(|one| memory.interrupted.contains_key(one.text("containerID")));
     let is_ending = cause.is_some()
         || crate::cannot_initialize(pod, world, memory)
         || !pod.at("metadata.deletionTimestamp").is_null();
@@ -296,8 +294,8 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         phase = "Failed";
         status.set("reason", reason);
         status.set("message", message);
-    } else if (is_ending && !is_terminal(phase)) || (phase == "Succeeded" && was_cut_short) {
-        // It was deleted before all its containers had run, or it lost its sandbox and cannot restart.
+    } else if is_ending && !is_terminal(phase) {
+        // It was deleted before all its containers had run, or it lost its sandbox and cannot initialize.
         phase = "Failed";
     }
     for kept in ["reason", "message", "nominatedNodeName"] {

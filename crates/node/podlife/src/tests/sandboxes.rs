@@ -57,8 +57,20 @@ fn a_container_that_loses_its_sandbox_has_not_done_its_work() {
 }
 
 #[test]
-fn a_pod_without_a_sandbox_is_unready_and_never_succeeds_even_if_the_worker_restarts() {
-    for (policy, phase) in [("Never", "Failed"), ("OnFailure", "Running")] {
+fn the_exit_code_decides_after_a_lost_sandbox_where_the_kubelet_lets_it() {
+    for (policy, code, phase) in
+        [("Never", 0, "Succeeded"), ("Never", 1, "Failed"), ("OnFailure", 0, "Succeeded"), ("OnFailure", 1, "Pending")]
+    {
+        let mut life = Life { stop_code: code, ..Life::new(with_inits(policy)) };
+        life.settle().exit("a", 0).settle().exit("b", 0).settle().world.sandbox.as_mut().unwrap().ready = false;
+        life.settle();
+        assert_eq!(life.pod.text("status.phase"), phase, "{}", life.trace);
+    }
+}
+
+#[test]
+fn a_pod_without_a_sandbox_is_unready_and_ends_alike_if_the_worker_restarts() {
+    for (policy, phase) in [("Never", "Succeeded"), ("OnFailure", "Running")] {
         let container = json!({"name": "c", "image": "i:1", "lifecycle": {"preStop": {"sleep": {"seconds": 9}}}});
         let mut life = Life::new(json!({"restartPolicy": policy, "containers": [container]}));
         life.settle().world.sandbox.as_mut().unwrap().ready = false;
