@@ -1,10 +1,13 @@
 # The accepted differences. Each reason is a quotation from docs/reference/kubernetes-differences.md.
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
+# An error is shown as "code: KUBERNETES != BALSA (MESSAGE OF KUBERNETES) (MESSAGE OF BALSA)". `src/ledger/` has the other keys.
 
 - ground: deliberate
   reason: Removing `maxSurge` keeps each node's last pod
   matches:
   - '^DaemonSet[^|]*\| updateStrategy=(null|\{\}|\{"type":"OnDelete"\}|\S+"50%"\}\}) \| state\.pods: "([^",]+, ){3,}[^"]* deleting[^"]*" != "([^",]+, ){3,}'
+  consequences:
+  - '^state\.DaemonSet\.x\.status\.(numberAvailable|numberUnavailable|numberReady|updatedNumberScheduled): '
   diverges: true
 - ground: deliberate
   reason: The default class provisions
@@ -14,6 +17,8 @@
   reason: Built-in controllers manage no fields
   matches:
   - '^apply PodDisruptionBudget \| patch \| \S+managedFields\.compare-\w/Update/\S+: \{\} != absent$'
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
   diverges: true
 - ground: deliberate
   reason: without a feature gate
@@ -27,6 +32,8 @@
   reason: Managers are tracked alike in all versions
   matches:
   - '^custom apply .*across versions[^|]*\| (code: 409 != (200|422)|conflicts\.\S+: true != absent|body\.metadata\.managedFields\S+: absent != \{\})'
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
   diverges: true
 - ground: deliberate
   reason: One that never started stays `waiting`
@@ -36,11 +43,15 @@
   reason: The rollout of a DaemonSet does not wait for a pod on a node that it has left
   matches:
   - '^DaemonSet with an excluded node \| \{spec:\{template.*state\.pods: ".* deleting.*" != ".* deleting.* deleting'
+  consequences:
+  - '^state\.DaemonSet\.x\.status\.(numberAvailable|numberUnavailable|numberReady|updatedNumberScheduled): '
   diverges: true
 - ground: deliberate
   reason: A Job that is being deleted gets no outcome
   matches:
   - '^Job \| delete Foreground \| state\.Job\.x\.status\.conditions\.(SuccessCriteriaMet|FailureTarget): .* != absent$'
+  consequences:
+  - '^state\.Job\.x\.status\.(conditions\.(Complete|Failed)|completionTime): .* != absent$'
   diverges: true
 - ground: deliberate
   reason: A change that the server discards has no manager
@@ -49,21 +60,28 @@
   - '^apply Namespace \| patch apply \| conflicts\.\.spec\.finalizers: true != absent$'
   - '^apply Namespace \| patch \| \S+managedFields\S+\.f:spec\.f:finalizers: '
   - '^apply Service \| patch.*(f:spec\.f:|conflicts\.\.spec\.)internalTrafficPolicy: '
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
   diverges: true
 - ground: deliberate
   reason: The claims of a StatefulSet follow its retention policy at once
   matches:
   - '^StatefulSet \| (persistentVolumeClaimRetentionPolicy=|ordinals=|\{spec:\{replicas).* \| state\.PersistentVolumeClaim\.\S+\.owners\.\w+: ("\[true,true\]" != absent|absent != "\[true,true\]")$'
+  cause: retention-policy
   diverges: true
 - ground: deliberate
   reason: keeps the size annotations of all of them current
   matches:
   - '^Deployment with Recreate \| \{spec:\{replicas:\d\}\} \| state\.ReplicaSet\.\S+/desired-replicas: '
+  consequences:
+  - '^state\.ReplicaSet\.\S+/max-replicas: '
   diverges: true
 - ground: deliberate
   reason: A `Recreate` Deployment keeps a ReplicaSet until its pods have exited
   matches:
   - '^Deployment with Recreate \| (paused=true|revisionHistoryLimit=0) \| state\.Deployment\.x\.status\.terminatingReplicas: 0 != [1-9]$'
+  consequences:
+  - '^state\.ReplicaSet\.\S+: absent != '
   diverges: true
 - ground: deliberate
   reason: The deletion of a CustomResourceDefinition follows its propagation policy
@@ -87,6 +105,8 @@
   - 'after a reset and a subresource[^|]*\| code: 422 != 200 .*Invalid value: null: `selector` does not match'
   - 'patch status apply.*code: 409 != 200 .*"before-first-apply" with subresource "status"'
   - 'after a reset and a subresource[^|]*\| (code: (200|409|422) != (200|409|422) .*"before-first-apply"|conflicts\.\.)'
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
   diverges: true
 - ground: deliberate
   reason: A CSIDriver has no generation
@@ -97,14 +117,12 @@
   matches:
   - 'annotations\.autoscaling\.alpha\.kubernetes\.io/current-metrics: .* != absent$'
 - ground: deliberate
-  reason: A Service that loses its selector loses the EndpointSlices of its pods
+  reason: A StatefulSet replaces a pod of an abandoned revision that is not ready. It also updates its only pod if no container runs in it
   matches:
-  - '^endpoints \| selector=(null|\{\}) \| state\.EndpointSlice\.IPv4 endpointslice\..* != absent$'
-  diverges: true
-- ground: deliberate
-  reason: A StatefulSet replaces a pod of an abandoned revision that is not ready
-  matches:
-  - '^StatefulSet .*state\.pods: ".*(Pending|Running)[,"].* != .*(Pending|Running) deleting'
+  - '^StatefulSet \| .* \| state\.pods: '
+  cause: stuck-pod
+  consequences:
+  - '^state\.StatefulSet\.x\.status\.currentReplicas: 1 != absent$'
   diverges: true
 - ground: deliberate
   reason: Users have no `extra` attributes, and discovery has no `storageVersionHash`
@@ -166,6 +184,8 @@
   reason: removes no manager of an equal value
   matches:
   - 'after a scale[^|]*\| body\.metadata\.managedFields\.compare-\w/(Update|Apply/scale)/\S+: absent != \{\}$'
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
   diverges: true
 - ground: accepted-earlier
   reason: '`/api/v1` has an `apiVersion`'
@@ -177,6 +197,7 @@
   - '^custom .*code: (422 != 20[01]|422 != 409|20[01] != 422) .*compares untyped fields'
 - ground: accepted-earlier
   reason: A pod's update can leave out what admission added
+  cause: pod-kept
   matches:
   - '^apply Pod \| patch( with empty settings)? \| code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,\d{2,} \+\d+,[67] @@'
   - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
@@ -203,6 +224,9 @@
   - '^apply \w+ \| patch apply.* \| body(\.\w+)+: absent != \{\}$'
   - '^custom apply \| patch apply.* \| body\.spec\.\S+: (absent|null) != (\[\]|\{"[\w-]+":\[\]\})$'
   - '^(custom apply|apply \w+) \| patch (status )?apply.*(: null != \{\}$|code: 422 != 200 .*must be of type (object|array): "null")'
+  consequences:
+  - '^(body\.metadata\.managedFields|conflicts)\.'
+  - '\.volumes\.emptyDir: \{\} != absent$'
   diverges: true
 - ground: accepted-earlier
   reason: '`nullable` allows `null` outside an `enum`'
@@ -230,8 +254,32 @@
   reason: causes a warning that ends with `(Kubernetes rejects this)`
   matches:
   - '^\w+ HorizontalPodAutoscaler .*extra warning: status\.currentMetrics\S+\.metric\.name: '
-  - 'code: (400|422|599) != 20[01] .*\(Kubernetes rejects this\)'
   - '^\w+ (Service|ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
+- ground: accepted-earlier
+  reason: causes a warning that ends with `(Kubernetes rejects this)`
+  cause: warned
+  matches:
+  - 'code: 422 != 20[01] \(.*status\.(conditions|availableReplicas|(ready|current|updated)Replicas|hostIPs|allocatedResourceStatuses|acceptedNames|\w+Error\.message)\b'
+  - |
+    code: 422 != 20[01] \(.*[ .\[](shareProcessNamespace|dnsConfig\.searches|volumeDevices|os\.name|hostnameOverride|runtimeClassName|divisor
+    |nodePublishSecretRef\.name|projected\S*: Invalid value: \S+ conflicting|localhostProfile|volumeClaimTemplate\.metadata|matchFields
+    |managedBy|completions: Required|parallelism: Invalid value: \d{6,}|scaleTargetRef\.apiVersion|metric\.name|volumeAttributesClassName
+    |dataSource(Ref)?|allowedTopologies|matchLabelExpressions|nodeAllocatableUpdatePeriodSeconds|topologyKeys|hints\.for(Nodes|Zones)
+    |data\[ssh-privatekey)\b
+  - '^\w+ (StorageClass|IngressClass) .*code: 422 != 20[01] \(.*parameters'
+  - '^\w+ CSINode .*topologyKeys.*code: 422 != 20[01] \(.*spec\.drivers\[\d+\]: Duplicate'
+  - '^\w+ RuntimeClass .*code: 422 != 20[01] \(.*scheduling\.tolerations'
+  - '^\w+ Endpoints .*code: 422 != 20[01] \(.*\.nodeName: Invalid value: ""'
+  - '^\w+ LimitRange .*code: 422 != 20[01] \(.*(\.type: Duplicate|maxLimitRequestRatio|storage)'
+  - '^\w+ ResourceQuota .*code: 422 != 20[01] \(.*spec\.scope'
+  - '^\w+ CertificateSigningRequest .*code: 422 != 20[01] \(.*spec\.(signerName|usages)'
+  - '^\w+ APIService .*code: 422 != 20[01] \(.*local API(Service)?s may not'
+  - |
+    ^\w+ (Mutating|Validating)\w+ .*code: 422 != 20[01] \(.*(resourceNames\S*: Duplicate|matchConditions\S*\.name|admissionReviewVersions
+    |reinvocationPolicy: Required|validationActions\S*: Duplicate|operations\S*: Unsupported value: "DELETE"|variables\S*\.name)
+  - |
+    ^(custom \w+ \| define|\w+ CustomResourceDefinition ).*code: (400|422|599) != 20[01] \(.*(openAPIV3Schema|deprecationWarning|selectableFields
+    |additionalPrinterColumns\S*\.format|conversionReviewVersions|subresources\.status|connection closed)
 - ground: accepted-earlier
   reason: An update needs no name in its body
   matches:
@@ -244,12 +292,16 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
-  - '^fields Pod \| (update|patch) \S+="" \| code: 422 != 200 .*Unsupported value: "": .*pod updates may not'
-  - '^apply Pod \| [^|]*with empty settings[^|]*\| code: 422 != 200 \(Pod \S+ is invalid: spec: Forbidden: pod updates'
-  - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
   - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
+- ground: accepted-earlier
+  reason: counts as unset in a pod's update
+  cause: pod-kept
+  matches:
+  - '^fields Pod \| (update|patch) \S+="" \| code: 422 != 200 .*Unsupported value: "": .*pod updates may not'
+  - '^apply Pod \| [^|]*with empty settings[^|]*\| code: 422 != 200 \(Pod \S+ is invalid: spec: Forbidden: pod updates'
+  - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '^fields Pod \| (update|patch) \S+(=\[\]|=\{\}|=null|=""|=\{"unknown":1\}| absent) \| code: 422 != 200 \(Pod \S+ is invalid: .?spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
   reason: Most fields of a status are not checked against each other or against their earlier values
@@ -297,7 +349,9 @@
   - '^custom values \| update /spec/e.*code: 422 != 200'
 - ground: accepted-earlier
   reason: Applying `null` removes a field that is not `nullable`
-  matches: ['^custom apply \| patch apply \S+=null ']
+  matches:
+  - '^custom apply \| patch apply \S+=null .*code: 422 != (20[01]|409) \(.*"null"'
+  - '^custom apply \| patch apply \S+=null .*\| body\.\S+: null != absent$'
 - ground: accepted-earlier
   reason: Unknown schema formats cause no warning, and `byte` allows an empty string
   matches:
@@ -333,7 +387,6 @@
   reason: Values that cannot work are rejected when they are written
   matches:
   - 'code: 20[01] != 422 \(\) .*template\.metadata\.finalizers\[\d+\]: '
-  - '^\w+ LimitRange .*code: 20[01] != 422 .*\.default(Request)?: Forbidden: may be specified only when'
   - '^fields PersistentVolume \| create PersistentVolumeSpec\.\w+=\{.*code: 201 != 422 .*may not specify more than 1 volume type'
   - 'resize .*ephemeral-storage.*code: 200 != 422 .*only cpu and memory resources are mutable'
   - 'code: 201 != 422 .*dataSourceRef: must have a kind and a name'
@@ -341,10 +394,12 @@
   - '"op":"copy".*code: 200 != 422 .*"from" path is invalid'
   - 'code: 20[01] != 422 .*(192\.0\.2\.01.*type ipv4|default in body must be of type integer,string)'
   - |
-    code: 20[01] != 422 \(\) \(.*(emptyDir\.medium|ports\[\d+\]\.(port|hostIP|nodePort)|healthCheckNodePort|(local|hostPath)\.path
+    code: 20[01] != 422 \(\) \(.*(emptyDir\.medium|ports\[\d+\]\.hostIP|(local|hostPath)\.path
     |nfs\.server|localhostProfile|items\[\d+\]\.key|topologyKey|status\.(allocatable|capacity)\[.*\]|reclaimPolicy
     |spec\.(terminationGracePeriodSeconds|revisionHistoryLimit)|status\.storedVersions\S*|preStop\.tcpSocket|postStart\.tcpSocket
     |additionalProperties\S*\.default\S*|\[kubernetes\.io/a\]):
+  - 'code: 20[01] != 422 \(\) \(.*(ports\[\d+\]\.(port|nodePort)|healthCheckNodePort): Invalid value: (0|-\d+|6553[6-9]|\d{6,}):'
+  - 'code: 20[01] != 422 \(\) \(.*[nN]odePort: Invalid value: (\d{1,4}|[124-6]\d{4}|3[3-9]\d{3}): provided port is not in the valid range'
   - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of (value|average)|image\.reference: Required)'
   - '^\w+ (LimitRange|CSINode) .*code: 20[01] != 422 \(\) \(.*(metadata\.name|spec): Required'
   - '^(custom subresources|subresources (FlowSchema|PriorityLevel\w+)) .*/metadata/uid \| code: 200 != (409|422)'
@@ -404,19 +459,40 @@
   matches: ['^StatefulSet .*ControllerRevision\.\S+\.labels\.controller-revision-hash: absent != ']
 - ground: deliberate
   reason: Writing an ignored kind, or one of these ignored settings, returns a warning
-  matches: ['extra warning: .*(ha(s|ve) no effect|(is|are) not (supported|enforced)|workers mount only|has no value|receive no traffic|the latest standard is applied|is ignored)']
+  matches:
+  - '^\w+ (DeviceClass|ResourceClaim|ResourceClaimTemplate|ResourceSlice|FlowSchema|PriorityLevelConfiguration) .*extra warning: \w+ is stored'
+  - 'extra warning: (.*; )?\S*(\.windowsOptions|\[hugepages-\w+\]|\.appArmorProfile|\.hostIP|\.hints|auditAnnotations|spec\.validationActions)[: ]'
+  - 'extra warning: (.*; )?\S*metadata\.(annotations|labels)\[\S*(kubernetes\.io/|metallb\.)'
+  - |
+    extra warning: (.*; )?\S*spec\.(volumes\[\d+\]\.)?(awsElasticBlockStore|azureDisk|azureFile|cephfs|cinder|fc|flexVolume|flocker|gcePersistentDisk
+    |gitRepo|glusterfs|iscsi|photonPersistentDisk|portworxVolume|quobyte|rbd|scaleIO|storageos|vsphereVolume):
+  - '^\w+ Secret .*extra warning: type: "bootstrap'
+  - '^\w+ Lease .*extra warning: spec\.strategy '
+  - '^\w+ Namespace .*extra warning: pod-security\.kubernetes\.io/'
+  - '^\w+ EndpointSlice .*extra warning: addressType: FQDN'
+  - '^\w+ (PersistentVolume|StorageClass) .*extra warning: (spec\.)?(mountOptions|parameters|volumeMode|persistentVolumeReclaimPolicy): '
+  - '^\w+ HorizontalPodAutoscaler .*extra warning: spec\.metrics\[\d+\]: has no value'
+  - '^\w+ Service .*extra warning: spec\.(externalIPs|sessionAffinity|loadBalancerIP|externalName) is ignored'
 - ground: deliberate
   reason: A restarted container keeps its `lastState`, also where the kubelet discards it
   matches: ['\| state\.\w+\.lastState: "" != "terminated ']
 - ground: deliberate
   reason: A sidecar can be resized or given a new image before its startup probe has passed
-  matches: ['^\w+ Sidecar \w+ NeverStarts \w+ (Edit|Resize\w*) \w+ \| (edit|resize) \|']
+  matches: ['^\w+ Sidecar \w+ NeverStarts \w+ (Edit|Resize\w*) \w+ \| (edit|resize) \| state\.x\.runs: ".+" != ".+"$']
+  consequences:
+  - '^state\.x\.restarts: (0 != 1|1 != 2)$'
+  - '^state\.x\.(lastState: \S+.* != "terminated |stateBeforeFirstRun: "" != absent$)'
+  - '^state\.(x\.events|order): .* != ".*start(,? (x )?postStart)?"$'
+  - '^state\.conditions\.PodResizeInProgress: "True" != absent$'
   diverges: true
 - ground: deliberate
-  reason: A pod that loses its sandbox restarts or fails, although its containers exit with 0
+  reason: "A pod with `restartPolicy: Never` that loses its sandbox during initialization fails, or restarts its sidecars"
   matches:
-  - '^(Never .*killSandbox\} \| state\.phase: "(Pending|Succeeded)"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != "(Running|Failed|Pending)"'
+  - '^Never Init .*killSandbox\} \| state\.phase: "Pending" != "Failed"$'
   - '^Never Sidecar \w+ NeverStarts .*killSandbox\} \| state\.conditions\.PodReadyToStartContainers: "False" != "True"$'
+  consequences:
+  - '^state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
+  - '^state\.(x\.\w+|order): '
   diverges: true
 
 - ground: unsupported
@@ -449,7 +525,7 @@
   - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
 - ground: unsupported
   reason: A feature that is *not supported* returns an error
-  matches: ['code: 20[01] != 422 \(\) .*(not supported by Balsa|Unsupported value: "(windows|hugepages-\w+)"|(clusterTrustBundle|podCertificate): Forbidden)']
+  matches: ['code: 20[01] != 422 \(\) .*(Unsupported value: "(windows|hugepages-\w+)"|\.(resourceClaims|schedulingGroup|claims|fileKeyRef|restartPolicyRules|clusterTrustBundle|podCertificate): Forbidden)']
 - ground: unsupported
   reason: The ComponentStatus list is empty
   matches:

@@ -1,8 +1,7 @@
 //! Records a case on Kubernetes, and replays the recording on the cluster under test.
 
 use crate::case::{Case, Part, Recording};
-use crate::difference::{self, Difference};
-use crate::ledger::{Entry, Ledger};
+use crate::ledger::{Entry, Evidence, Judged, Ledger};
 use crate::session::{Cluster, Session};
 use anyhow::Result;
 use objects::Value;
@@ -21,7 +20,8 @@ pub(crate) struct Outcome<'a> {
     /// The steps that were compared. A replay stops when the two clusters no longer have the same objects.
     pub(crate) n_steps: usize,
     pub(crate) findings: Vec<Finding>,
-    pub(crate) accepted: Vec<&'a Entry>,
+    /// Each with its line.
+    pub(crate) accepted: Vec<(&'a Entry, String)>,
 }
 
 pub(crate) async fn record(cluster: &Cluster, case: Case, is_slow: bool) -> Result<Recording> {
@@ -45,29 +45,25 @@ pub(crate) async fn replay<'a>(
     let mut outcome = Outcome::default();
     // Controllers have causes of their own for the same symptom.
     let scope = if case.part == Part::Controllers { case.about.as_str() } else { "" };
+    let mut earlier = Vec::new();
     for (i, (step, expected)) in case.steps.iter().zip(expected).enumerate() {
-        let line = |difference: &Difference| format!("{} | {} | {}", case.about, step.about(), difference.text);
-        let is_expected =
-            |actual: &Value| difference::between(expected, actual).iter().all(|one| ledger.find(&line(one)).is_some());
-        let actual = session.run(step, &is_expected).await?;
+        let judge = |actual: &Value| ledger.judge(&Evidence { case, earlier: &earlier, expected, actual });
+        let actual = session.run(step, &|actual| judge(actual).iter().all(|one| one.entry.is_some())).await?;
         outcome.n_steps += 1;
-        let (n_findings, n_accepted) = (outcome.findings.len(), outcome.accepted.len());
-        for difference in difference::between(expected, &actual) {
-            let line = line(&difference);
-            match ledger.find(&line) {
-                Some(entry) => outcome.accepted.push(entry),
+        let judged = judge(&actual);
+        let entry_diverges = judged.iter().any(|one| one.entry.is_some_and(|entry| entry.diverges));
+        for Judged { difference, line, entry } in judged {
+            match entry {
+                Some(entry) => outcome.accepted.push((entry, line)),
                 None => outcome.findings.push(Finding { step: i, kind: format!("{scope} {}", difference.kind), line }),
             }
         }
-        if outcome.accepted[n_accepted..].iter().any(|entry| entry.diverges) {
-            outcome.findings.truncate(n_findings);
-            break;
-        }
         let is_success = |observation: &Value| observation["code"].as_u64() < Some(300);
         let has_diverged = step.has_effect() && is_success(expected) != is_success(&actual);
-        if has_diverged || (case.part != Part::Api && !outcome.findings.is_empty()) {
+        if has_diverged || entry_diverges || (case.part != Part::Api && !outcome.findings.is_empty()) {
             break;
         }
+        earlier.push(actual);
     }
     session.close().await?;
     Ok(outcome)

@@ -32,8 +32,7 @@ pub(crate) fn between(expected: &Value, actual: &Value) -> Vec<Difference> {
         let codes = format!("code: {} != {}", expected["code"], actual["code"]);
         let (theirs, ours) = (expected.text("message"), actual.text("message"));
         let kind = format!("{codes} {}", general(if theirs.is_empty() { ours } else { theirs }));
-        let warnings = String::from_iter(actual.items("warnings").iter().filter_map(Value::as_str));
-        return vec![Difference { text: format!("{codes} ({theirs}) ({ours}{warnings})"), kind }];
+        return vec![Difference { text: format!("{codes} ({theirs}) ({ours})"), kind }];
     }
     let mut found = Vec::new();
     let (theirs, ours) = (expected.items("warnings"), actual.items("warnings"));

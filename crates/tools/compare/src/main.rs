@@ -55,6 +55,9 @@ struct Options {
     /// Number of cases that run at once.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..))]
     parallel: u8,
+    /// Print examples of the differences that the ledger accepts.
+    #[arg(long)]
+    show_accepted: bool,
     /// Compare Kubernetes with itself, without the ledger.
     #[arg(long, group = "mode")]
     itself: bool,
@@ -167,7 +170,7 @@ async fn compare(options: &Options, dir: &Path) -> Result<()> {
     let search = Search::new(reference, subject, &ledger, options.parallel.into());
     let searched = search.run(cases, duration).await;
     let shrunk = search.shrink(Duration::from_secs(options.shrink_seconds)).await;
-    let n_kinds = search.print(&goals)?;
+    let n_kinds = search.print(&goals, options.show_accepted)?;
     searched.and(shrunk)?;
     ensure!(n_kinds == 0, "found {n_kinds} kinds of difference");
     Ok(())

@@ -14,11 +14,19 @@ use std::time::Duration;
 
 /// The kubelet can hang on a pod that has lost its sandbox. More such cases mean that the reference is broken.
 const SKIPPED_MAX: usize = 3;
+const EXAMPLES_MAX: usize = 200;
 
 /// Differences in the last step of a case, of kinds that no earlier report has.
 struct Report {
     findings: Vec<Finding>,
     recording: Recording,
+}
+
+/// The differences that were accepted for one reason.
+#[derive(Default)]
+struct Accepted {
+    n: usize,
+    examples: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -30,7 +38,7 @@ struct Tally {
     races: Vec<String>,
     /// The kinds that are reported, or are being confirmed.
     kinds: BTreeSet<String>,
-    accepted: BTreeMap<String, usize>,
+    accepted: BTreeMap<String, Accepted>,
     coverage: Coverage,
     reports: Vec<Report>,
 }
@@ -128,14 +136,19 @@ impl<'a> Search<'a> {
     }
 
     /// Prints the cases and a summary, and returns the number of kinds.
-    pub(crate) fn print(&self, goals: &BTreeSet<Goal>) -> Result<usize> {
+    pub(crate) fn print(&self, goals: &BTreeSet<Goal>, shows_accepted: bool) -> Result<usize> {
         let tally = self.tally.borrow();
         for Report { findings, recording } in &tally.reports {
             findings.iter().for_each(|finding| println!("Differs: {}", describe(&recording.case, finding)));
             println!("{}", recording.to_text()?);
         }
         tally.races.iter().for_each(|line| println!("Not repeated: {line}"));
-        tally.accepted.iter().for_each(|(reason, n)| println!("Accepted {n} times: {reason}"));
+        for (reason, Accepted { n, examples }) in &tally.accepted {
+            println!("Accepted {n} times: {reason}");
+            if shows_accepted {
+                examples.iter().for_each(|line| println!("  {line}"));
+            }
+        }
         tally.coverage.report(goals).iter().for_each(|line| println!("{line}"));
         let n_kinds = tally.reports.iter().map(|report| report.findings.len()).sum();
         let Tally { n_cases, n_steps, races, .. } = &*tally;
@@ -155,8 +168,12 @@ impl Tally {
         for (step, expected) in recording.case.steps.iter().zip(&recording.expected).take(outcome.n_steps) {
             self.coverage.add(step, expected);
         }
-        for entry in &outcome.accepted {
-            *self.accepted.entry(format!("{:?}: {}", entry.ground, entry.reason)).or_default() += 1;
+        for (entry, line) in &outcome.accepted {
+            let accepted = self.accepted.entry(format!("{:?}: {}", entry.ground, entry.reason)).or_default();
+            accepted.n += 1;
+            if accepted.examples.len() < EXAMPLES_MAX {
+                accepted.examples.insert(line.replace(char::is_control, " "));
+            }
         }
     }
 

@@ -17,7 +17,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Attempts of an update that loses races against controllers.
 const ATTEMPTS: usize = 8;
 /// Stands for the status code when a server panics or hangs.
-const NO_RESPONSE: u16 = 599;
+pub(crate) const NO_RESPONSE: u16 = 599;
 /// The reference serves mutating admission policies only as beta.
 const STABLE: &str = "admissionregistration.k8s.io/v1";
 const BETA: &str = "admissionregistration.k8s.io/v1beta1";
