@@ -378,6 +378,15 @@ impl<'a> Machine<'a> {
                 if right == Ok(decisive) || right == Err(Error::TooCostly) { right } else { left.and(right) }
                     .map(Val::Bool)
             }
+            // As in cel-go, a value that is not optional counts as present, and the alternative is evaluated only if needed.
+            ("or" | "orValue", [alternative]) if let Some(target) = &call.target => {
+                let value = self.run(target)?;
+                match as_optional(&value) {
+                    Some(None) => self.run(alternative),
+                    Some(Some(inner)) if name == "orValue" => Ok(inner.clone()),
+                    _ => Ok(value),
+                }
+            }
             (op::LOGICAL_NOT, [operand]) => truth(self.run(operand)).map(|holds| Val::Bool(!holds)),
             (op::NOT_STRICTLY_FALSE, [operand]) => self.run(operand).map(|value| Val::Bool(value != Val::Bool(false))),
             (op::NEGATE, [operand]) => match self.run(operand)? {

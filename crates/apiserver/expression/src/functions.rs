@@ -136,7 +136,7 @@ impl<'a> Machine<'a> {
             let value = self.run(node)?;
             // These do not read the content of a list, a map or an optional.
             if matches!(value, Val::String(_))
-                || !["size", "hasValue", "value", "orValue", "or", "dyn", "type"].contains(&name.as_str())
+                || !["size", "hasValue", "value", "dyn", "type"].contains(&name.as_str())
             {
                 self.weigh(&value, 0)?;
             }
@@ -157,11 +157,10 @@ impl<'a> Machine<'a> {
             ("string", [Val::Bool(value)]) => return Ok(value.to_string().into()),
             ("type", [value]) => return Ok(type_of(value)),
             ("optional.of", [value]) => return Ok(optional(Some(value.clone()))),
-            ("hasValue" | "value" | "orValue" | "or", [first, rest @ ..]) => {
+            ("hasValue" | "value", [first]) => {
                 return match (name.as_str(), as_optional(first).ok_or_else(|| mismatch(name))?) {
                     ("hasValue", inner) => Ok(Val::Bool(inner.is_some())),
-                    ("or", Some(_)) => Ok(first.clone()),
-                    (_, inner) => inner.or(rest.first()).cloned().ok_or_else(|| failed("optional.none() dereference")),
+                    (_, inner) => inner.cloned().ok_or_else(|| failed("optional.none() dereference")),
                 };
             }
             ("matches" | "find" | "findAll", [Val::String(text), Val::String(source)]) => {

@@ -312,6 +312,8 @@ mod tests {
             "self.x__dash__y == 'a' && self.__namespace__ == 'b'",
             "self.missing == 1 || true",
             "!has(self.missing) && self.?missing.?deeper.orValue(7) == 7 && self.labels[?'a'].value() == '1'",
+            "self.n.orValue(7) == 3 && self.n.or(self.?n) == 3 && self.?n.orValue(self.missing) == 3",
+            "self.?missing.or(self.?n).value() == 3 && self.?n.or(self.missing).hasValue()",
             "self.items.all(a, self.items.exists_one(b, a.k == b.k)) && self.items.map(i, i.k).sum() == 3",
             "self.items.exists(i, 1 / (i.k - 1) == 1)",
             "self.labels.all(k, v, int(v) > 0) && self.items.transformList(i, v, i + v.k) == [1, 3]",
