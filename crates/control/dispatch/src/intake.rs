@@ -10,7 +10,7 @@ use objects::kinds::node::Summary;
 pub(crate) use objects::kinds::pod::OBSERVATION;
 use objects::resources::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use objects::schema::schemas;
-use objects::views::{Condition, Indexed, Node, Object, Pod, PodStatus};
+use objects::views::{Condition, Indexed, Node, NodeStatus, Object, Pod, PodStatus};
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, Outcome, Txn, View};
@@ -170,17 +170,32 @@ fn last_session(node: Object, hello: &pb::Hello) -> Option<u64> {
     (node.annotation(BOOT_ID) == Some(&hello.boot_id)).then_some(last.unwrap_or(0))
 }
 
-/// Takes a node's status over; a condition that says the same keeps its times, so that a report
-/// without news writes nothing.
+/// A kubelet stores its heartbeat every five minutes, and tools take an older one for a fault. Workers report every 10 s.
+const HEARTBEAT_AGE_MAX_MS: i64 = 280_000;
+
+/// The distance between the stored and the reported heartbeat. A clock can also be set back.
+fn heartbeat_age_ms(stored: NodeStatus, reported: NodeStatus) -> i64 {
+    let time = |status: NodeStatus| {
+        objects::Timestamp::parse(status.conditions().find("Ready").member("lastHeartbeatTime").as_str()?)
+    };
+    time(reported).zip(time(stored)).map_or(0, |(reported, stored)| reported.since_ms(stored).abs())
+}
+
+/// Takes a node's status over; a condition that says the same keeps its times, so that most reports
+/// without news write nothing.
 fn merge_node_status(node: &mut Value, status: &Value) {
     let mut status = status.clone();
     let old = node.items("status.conditions").to_vec();
+    let is_stale = heartbeat_age_ms(Node::of(node).status(), NodeStatus::of(&status)) >= HEARTBEAT_AGE_MAX_MS;
     for condition in status.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten() {
         let same = |o: &&Value| {
             ["type", "status", "reason", "message"].iter().all(|field| o.text(field) == condition.text(field))
         };
         if let Some(old) = old.iter().find(same) {
-            *condition = old.clone();
+            let heartbeat = std::mem::replace(condition, old.clone()).remove_at("lastHeartbeatTime");
+            if let Some(heartbeat) = heartbeat.filter(|_| is_stale) {
+                condition["lastHeartbeatTime"] = heartbeat;
+            }
         }
     }
     // Extended resources are advertised by patching the capacity, and all of it is allocatable.
@@ -484,6 +499,17 @@ mod tests {
             json!({"metadata": {"name": "n", "labels": labels, "finalizers": ["f"]}, "spec": {"podCIDR": "0.0.0.0/0"}});
         keep_what_a_worker_may_set(&mut node);
         assert_eq!(node, json!({"metadata": {"name": "n", "labels": {"a": "1"}}, "spec": {}}));
+    }
+
+    #[test]
+    fn the_stored_heartbeat_is_renewed_within_five_minutes() {
+        let time = |seconds: i64| objects::Timestamp(1_700_000_000_000).plus_secs(seconds).rfc3339();
+        let status = |heartbeat: i64, transition: i64| json!({"conditions": [{"type": "Ready", "lastHeartbeatTime": time(heartbeat), "lastTransitionTime": time(transition)}]});
+        for (reported, stored) in [(270, 0), (280, 280), (-3_600, -3_600)] {
+            let mut node = json!({"status": status(0, 0)});
+            merge_node_status(&mut node, &status(reported, reported));
+            assert_eq!(node["status"]["conditions"], status(stored, 0)["conditions"]);
+        }
     }
 
     #[test]
