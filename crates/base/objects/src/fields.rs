@@ -20,6 +20,7 @@ pub struct Field {
     facts: &'static str,
     is_atomic: bool,
     omits_zero: bool,
+    is_always_written: bool,
     inner: &'static OnceLock<Option<&'static Type>>,
 }
 
@@ -83,6 +84,22 @@ impl Field {
     /// Whether the zero value of this field (`""`, `0`, `false`, an empty list or map) is the same as no value.
     pub fn omits_zero(&self) -> bool {
         self.omits_zero
+    }
+
+    /// What Go writes if this field is unset. A struct is given without its own fields.
+    pub fn unset_value(&self) -> Option<Value> {
+        if !self.is_always_written {
+            return None;
+        }
+        Some(match self.ty {
+            _ if self.fact("null").next().is_some() => Value::Null,
+            "s" => "".into(),
+            "i" | "d" | "I" => 0.into(),
+            "t" => false.into(),
+            "Q" => "0".into(),
+            ty if ty.contains('.') && !ty.starts_with(['*', '%']) => Value::Object(Default::default()),
+            _ => Value::Null,
+        })
     }
 
     /// The type of this field or of its items, unless that is a scalar or a map.
@@ -154,7 +171,8 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
         let (name, ty, facts) = (parts.next()?, parts.next()?, parts.next().unwrap_or(""));
         let has = |key: &str| facts.split(':').any(|fact| fact.starts_with(key));
         let inner = Box::leak(Box::default());
-        Some(Field { number, name, ty, facts, is_atomic: has("atomic"), omits_zero: has("omit"), inner })
+        let (is_atomic, omits_zero, is_always_written) = (has("atomic"), has("omit"), has("always") || has("null"));
+        Some(Field { number, name, ty, facts, is_atomic, omits_zero, is_always_written, inner })
     };
     let line = |line: &'static str| {
         let (name, fields) = line.split_once(' ').unwrap_or((line, ""));

@@ -64,9 +64,31 @@ fn tag<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split_once(&format!("{key}:\""))?.1.split('"').next()
 }
 
-/// JSON names by struct and lower-case Go field name, each with whether Go omits the zero value. An embedded struct has
-/// the name `^`.
-fn json_names(go: &str) -> BTreeMap<(&str, String), (&str, bool)> {
+/// How Go's declaration of a field affects its JSON.
+#[derive(Clone, Copy)]
+struct Declaration<'a> {
+    /// `^` for an embedded struct.
+    json_name: &'a str,
+    is_pointer: bool,
+    omits_empty: bool,
+    omits_zero: bool,
+}
+
+impl Declaration<'_> {
+    /// The fact about an unset field. `omitempty` has no effect on a struct.
+    fn when_unset(self, is_struct: bool) -> &'static str {
+        match (self.is_pointer, self.omits_empty) {
+            _ if self.json_name == "^" || self.omits_zero => "",
+            (true, true) => "",
+            (true, false) => ":null",
+            (false, true) if !is_struct => ":omit",
+            (false, _) => ":always",
+        }
+    }
+}
+
+/// By struct and lower-case Go field name.
+fn declarations(go: &str) -> BTreeMap<(&str, String), Declaration<'_>> {
     let (mut names, mut current) = (BTreeMap::new(), "");
     for line in go.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
         if let Some(rest) = line.strip_prefix("type ") {
@@ -76,7 +98,12 @@ fn json_names(go: &str) -> BTreeMap<(&str, String), (&str, bool)> {
             let mut field = first.rsplit('.').next().unwrap_or(first).to_lowercase();
             let name = json.split(',').next().filter(|name| !name.is_empty()).unwrap_or("^");
             let is_pointer = line.split_whitespace().nth(1).is_some_and(|ty| ty.starts_with('*'));
-            let entry = (name, json.contains(",omitempty") && !is_pointer);
+            let entry = Declaration {
+                json_name: name,
+                is_pointer,
+                omits_empty: json.contains(",omitempty"),
+                omits_zero: json.contains(",omitzero"),
+            };
             names.insert((current, field.clone()), entry);
             // The protobuf name is usually the Go name or the JSON name, and sometimes neither.
             if let Some(own) =
@@ -133,7 +160,7 @@ fn facts(markers: &[&str]) -> String {
 
 /// One line for each message of a group.
 fn table(group: &str, proto: &str, go: &str) -> Vec<String> {
-    let names = json_names(go);
+    let declarations = declarations(go);
     let (mut lines, mut markers, mut message) = (Vec::<String>::new(), Vec::new(), "");
     for line in proto.lines().map(str::trim) {
         if let Some(comment) = line.strip_prefix("//") {
@@ -155,10 +182,11 @@ fn table(group: &str, proto: &str, go: &str) -> Vec<String> {
         if let (Some((shape, ty, name, number)), Some(last)) = (field, lines.last_mut())
             && let Some(code) = type_code(group, ty)
         {
-            let (json, omits) = names.get(&(message, name.to_lowercase())).copied().unwrap_or((name, false));
-            // Go never omits a struct.
-            let omit = if omits && (!shape.is_empty() || "sbitd".contains(&code)) { ":omit" } else { "" };
-            last.push_str(&format!(" {number}:{json}:{shape}{code}{}{omit}", facts(&markers)));
+            let declaration = declarations.get(&(message, name.to_lowercase()));
+            let json = declaration.map_or(name, |declaration| declaration.json_name);
+            let is_struct = shape.is_empty() && !"sbitd".contains(&code);
+            let unset = declaration.map_or("", |declaration| declaration.when_unset(is_struct));
+            last.push_str(&format!(" {number}:{json}:{shape}{code}{}{unset}", facts(&markers)));
         }
         markers.clear();
     }
@@ -185,7 +213,7 @@ mod tests {
               Limits List `json:\"max\"`
               v1.Common `json:\",inline\" protobuf:\"bytes,3,opt,name=common\"`
             }";
-        let line = "apps.Spec 1:ports:*apps.Port:list=map:key=port:patch=merge+retainKeys:by=port:omit 2:max:%Q 3:^:core.Common";
+        let line = "apps.Spec 1:ports:*apps.Port:list=map:key=port:patch=merge+retainKeys:by=port:omit 2:max:%Q:always 3:^:core.Common";
         assert_eq!(table("apps", proto, go), [line]);
     }
 }
