@@ -1,6 +1,6 @@
 //! Walks a syntax tree, and charges the budget for each step.
 
-use crate::{Authorize, Error, PREFIXES, TYPES, Val, optional};
+use crate::{Absent, Authorize, Error, PREFIXES, TYPES, Val, optional};
 use kube_cel::cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, StructExpr, StructFieldExpr, operators as op,
 };
@@ -30,6 +30,7 @@ pub(crate) struct Machine<'a> {
     pub(crate) scope: Vec<(&'a str, Val)>,
     pub(crate) left: u64,
     pub(crate) authorize: Option<Authorize<'a>>,
+    pub(crate) absent: Option<Absent<'a>>,
     pub(crate) unordered: &'a mut crate::Unordered,
 }
 
@@ -203,7 +204,11 @@ impl<'a> Machine<'a> {
                 match inner.unwrap_or(Some(&operand)).and_then(|operand| field_of(operand, &select.field)) {
                     found if select.test => Ok(Val::Bool(found.is_some())),
                     found if inner.is_some() => Ok(optional(found)),
-                    found => found.ok_or_else(|| failed(format!("no such key: {}", select.field))),
+                    Some(found) => Ok(found),
+                    None => {
+                        let known = identifier(&select.operand).and_then(|name| self.absent?(name, &select.field));
+                        known.unwrap_or_else(|| Err(failed(format!("no such key: {}", select.field))))
+                    }
                 }
             }
             Expr::List(list) => {

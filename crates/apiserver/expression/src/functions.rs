@@ -135,8 +135,7 @@ impl<'a> Machine<'a> {
         for node in target.into_iter().chain(&call.args) {
             let value = self.run(node)?;
             // These do not read the content of a list, a map or an optional.
-            if matches!(value, Val::String(_))
-                || !["size", "hasValue", "value", "dyn", "type"].contains(&name.as_str())
+            if matches!(value, Val::String(_)) || !["size", "hasValue", "value", "dyn", "type"].contains(&name.as_str())
             {
                 self.weigh(&value, 0)?;
             }

@@ -58,6 +58,9 @@ impl Default for Budget {
 /// Decides the check that an `authorizer` expression has built, given as a JSON object of its parts.
 pub type Authorize<'a> = &'a dyn Fn(&Value) -> bool;
 
+/// The result of selecting a field that a variable lacks, given both names. `None` gives the usual error.
+pub type Absent<'a> = &'a dyn Fn(&str, &str) -> Option<Result<Val, Error>>;
+
 #[derive(Debug)]
 pub struct Expression {
     tree: IdedExpr,
@@ -195,8 +198,24 @@ impl Expression {
         authorize: Option<Authorize>,
         budget: &mut Budget,
     ) -> Result<Val, Error> {
+        self.run(evaluate::Machine { scope: variables.to_vec(), left: 0, authorize, absent: None, unordered }, budget)
+    }
+
+    /// The same for an admission policy.
+    pub fn evaluate_in_policy(
+        &self,
+        variables: &[(&str, Val)],
+        authorize: Authorize,
+        absent: Absent,
+        budget: &mut Budget,
+    ) -> Result<Val, Error> {
+        let (authorize, absent, unordered) = (Some(authorize), Some(absent), &mut Unordered::default());
+        self.run(evaluate::Machine { scope: variables.to_vec(), left: 0, authorize, absent, unordered }, budget)
+    }
+
+    fn run<'a>(&'a self, mut machine: evaluate::Machine<'a>, budget: &mut Budget) -> Result<Val, Error> {
         let allowed = budget.0.min(EXPRESSION_COST_MAX);
-        let mut machine = evaluate::Machine { scope: variables.to_vec(), left: allowed, authorize, unordered };
+        machine.left = allowed;
         let result = machine.run(&self.tree);
         budget.0 -= allowed - machine.left;
         result
