@@ -236,6 +236,7 @@ impl Rest {
             let mut request = Request { origin, ..Request::new(identity, verb, target.served) };
             (request.namespace, request.name, request.subresource) =
                 (target.namespace, target.name, target.subresource);
+            request.options.proxy_path = target.proxied.as_deref().map(path::decode);
             if is_node_page {
                 return node_pages::serve(&self.front, request, target.proxied.as_deref()).await;
             }
@@ -447,10 +448,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         continue_token: get("continue").into(),
         timeout_seconds: number("timeoutSeconds")?,
         dry_run,
-        field_validation: match get("fieldValidation") {
-            "" => "Warn".into(),
-            mode => mode.into(),
-        },
+        field_validation: get("fieldValidation").into(),
         grace_period_seconds: number("gracePeriodSeconds")?.and_then(|seconds| i64::try_from(seconds).ok()),
         propagation: match get("orphanDependents") {
             "true" => "Orphan",
@@ -458,6 +456,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
             _ => get("propagationPolicy"),
         }
         .into(),
+        orphan_dependents: get("orphanDependents").parse().ok(),
         precondition_uid: String::new(),
         precondition_revision: None,
         allow_bookmarks: get("allowWatchBookmarks") == "true",
@@ -465,6 +464,8 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         skip_initial_events: get("sendInitialEvents") == "false",
         field_manager: get("fieldManager").into(),
         force: get("force") == "true",
+        proxy_path: None,
+        ports: port_forward::listed_ports(query).filter_map(|port| port.parse().ok()).collect(),
     })
 }
 

@@ -33,6 +33,10 @@ struct Pod {
     call: WorkerCall,
 }
 
+pub(crate) fn listed_ports(query: &[(String, String)]) -> impl Iterator<Item = &str> {
+    query.iter().filter(|(name, _)| name == "ports").flat_map(|(_, list)| list.split(','))
+}
+
 pub(crate) async fn port_forward(
     front: &Front,
     request: Request,
@@ -57,8 +61,7 @@ pub(crate) async fn port_forward(
             front::contained(session(output, |sender| until(withdrawal, serve_spdy(pod, input, sender))))
         }));
     }
-    let listed = query.iter().filter(|(name, _)| name == "ports").flat_map(|(_, list)| list.split(','));
-    let ports: Option<Vec<u16>> = listed.map(|port| port.parse().ok().filter(|port| *port > 0)).collect();
+    let ports: Option<Vec<u16>> = listed_ports(query).map(|port| port.parse().ok().filter(|port| *port > 0)).collect();
     let ports = ports.filter(|ports| (1..=CONNECTIONS_MAX).contains(&ports.len())).ok_or_else(|| {
         Status::bad_request(format!("ports: must list 1 to {CONNECTIONS_MAX} port numbers, separated by commas"))
             .at("ports")

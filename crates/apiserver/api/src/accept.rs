@@ -7,6 +7,7 @@ use bytes::Bytes;
 use objects::json::{DEPTH_MAX, depth, has_null};
 use objects::registry::api_version;
 use objects::schema::{self, Findings, OBJECT_META, schemas};
+use objects::views::Object;
 use objects::{FieldErrors, Served, Status, Value, ValueExt, json, record};
 use state::View;
 
@@ -26,6 +27,12 @@ pub(crate) const BINDING: Expected =
     Expected { group: "", version: "v1", kind: "Binding", schema: "io.k8s.api.core.v1.Binding" };
 pub(crate) const EVICTION: Expected =
     Expected { group: "policy", version: "v1", kind: "Eviction", schema: "io.k8s.api.policy.v1.Eviction" };
+pub(crate) const TOKEN_REQUEST: Expected = Expected {
+    group: "authentication.k8s.io",
+    version: "v1",
+    kind: "TokenRequest",
+    schema: "io.k8s.api.authentication.v1.TokenRequest",
+};
 
 impl Expected {
     pub(crate) fn of(served: &Served) -> Expected {
@@ -110,8 +117,16 @@ fn count_containers(request: &Request, object: &Value) -> Result<(), Status> {
 
 /// What a webhook or policy has patched, and the paths of the unknown fields that were dropped from it.
 pub(crate) fn mutated(served: &Served, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
-    shaped(&Expected::of(served), conversion::definition(served.kind, view)?.as_deref(), object)
-        .map(|(object, findings)| (object, findings.unknown))
+    let (object, findings) = if Object::of(&object).kind() == served.kind.kind {
+        shaped(&Expected::of(served), conversion::definition(served.kind, view)?.as_deref(), object)?
+    } else if let Some(expected) =
+        [SCALE, BINDING, EVICTION, TOKEN_REQUEST].iter().find(|one| one.kind == Object::of(&object).kind())
+    {
+        shaped(expected, None, object)?
+    } else {
+        (object, Findings::default())
+    };
+    Ok((object, findings.unknown))
 }
 
 /// Only the metadata of a custom resource has fixed types. The rest is validated later, by its schema.

@@ -1,11 +1,16 @@
 //! Finds the pod, worker and port that a `portforward` or `proxy` request connects to.
 
-use crate::Request;
+use crate::hooks::{self, Attempt, Operation};
 use crate::outcome::{Step, WorkerCall};
 use crate::read::find;
+use crate::{Request, Stop};
 use objects::views::{EndpointSlice, Pod, Service, ServicePort};
-use objects::{Key, Record, Status, Value, registry};
+use objects::{Key, Record, Status, Value, json, registry};
 use state::View;
+use std::borrow::Cow;
+
+/// The fields of the options of all connections.
+const OPTIONS: [&str; 8] = ["command", "container", "path", "ports", "stderr", "stdin", "stdout", "tty"];
 
 fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Status> {
     let name = &pod.key.name;
@@ -25,21 +30,48 @@ fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Stat
 }
 
 /// Shows a connection to webhooks and policies, with the options that Kubernetes gives it.
-pub(crate) fn admit(request: &Request, view: &View) -> Result<(), crate::Stop> {
-    let kind = request
-        .served
-        .kind
-        .subresources
-        .iter()
-        .find(|(name, ..)| *name == request.subresource)
-        .map(|(_, kind, ..)| *kind);
-    let command: Vec<&str> =
-        request.params.iter().filter(|(name, _)| name == "command").map(|(_, word)| word.as_str()).collect();
-    let mut options = objects::json!({"apiVersion": "v1", "kind": kind, "command": command, "container": request.param("container").unwrap_or("")});
-    ["stdin", "stdout", "stderr", "tty"]
-        .iter()
-        .for_each(|name| options[name] = matches!(request.param(name), Some("true" | "1")).into());
-    crate::hooks::Attempt { request, view, operation: "CONNECT", old: &Value::Null }.check(&options).map(drop)
+pub(crate) fn admit(request: &Request, view: &View) -> Result<(), Stop> {
+    if !hooks::may_apply(view, request.served.kind) {
+        return Ok(());
+    }
+    let mut request = Cow::Borrowed(request);
+    if request.options.proxy_path.is_some() {
+        // A node's page can have been authorized as another subresource.
+        request.to_mut().subresource = "proxy".into();
+    }
+    let attempt = Attempt { request: &request, view, operation: Operation::Connect, old: &Value::Null };
+    let options = options(&request);
+    let mut mutated = options.clone();
+    attempt.mutate(&mut mutated, &mut Vec::new())?;
+    if OPTIONS.iter().any(|name| mutated.get(name) != options.get(name)) {
+        let why = "a webhook changed the options of this connection, which is not supported; deny the request instead";
+        return Err(Status::forbidden(request.served.kind, &request.name, why).into());
+    }
+    attempt.validate(&options, &mut Vec::new())
+}
+
+fn options(request: &Request) -> Value {
+    let mut options = match request.subresource.as_str() {
+        "proxy" => json!({"path": request.options.proxy_path}),
+        "portforward" => json!({"ports": request.options.ports}),
+        _ => {
+            let is_on = |name: &str| matches!(request.param(name), Some("true" | "1"));
+            json!({
+                "container": request.param("container"), "stdin": is_on("stdin"), "stdout": is_on("stdout"),
+                "stderr": is_on("stderr"), "tty": is_on("tty"),
+            })
+        }
+    };
+    if request.subresource == "exec" {
+        let words = request.params.iter().filter(|(name, _)| name == "command");
+        options["command"] = words.map(|(_, word)| word.as_str()).collect();
+    }
+    if let Value::Object(members) = &mut options {
+        members.retain(|_, value| !value.is_null() && !objects::fields::is_zero(value));
+    }
+    let subresource = request.served.kind.subresources.iter().find(|(name, ..)| *name == request.subresource);
+    (options["apiVersion"], options["kind"]) = ("v1".into(), subresource.map(|(_, kind, ..)| *kind).into());
+    options
 }
 
 pub(crate) fn port_forward(request: &Request, view: &View) -> Result<Step, Status> {

@@ -129,11 +129,13 @@ pub struct Options {
     pub dry_run: bool,
     /// For a dry run of a pod that would replace another. No client can set it.
     pub skips_quota: bool,
-    /// `Strict`, `Warn` or `Ignore`.
+    /// `Strict`, `Warn` or `Ignore`. Empty means `Warn`.
     pub field_validation: String,
     pub grace_period_seconds: Option<i64>,
     /// `Orphan`, `Background` or `Foreground`.
     pub propagation: String,
+    /// The older form of `propagation`, if the client used it.
+    pub orphan_dependents: Option<bool>,
     pub precondition_uid: String,
     pub precondition_revision: Option<u64>,
     pub allow_bookmarks: bool,
@@ -143,6 +145,10 @@ pub struct Options {
     pub field_manager: String,
     /// An apply takes the fields that conflict.
     pub force: bool,
+    /// For `proxy`: the decoded path that follows it.
+    pub proxy_path: Option<String>,
+    /// For `portforward`: the ports in the query.
+    pub ports: Vec<i64>,
 }
 
 impl Options {
@@ -156,11 +162,12 @@ impl Options {
             }
         }
         if let Some(seconds) = body.at("gracePeriodSeconds").as_i64() {
-            self.grace_period_seconds = Some(seconds);
+            // A negative period must not force the deletion.
+            self.grace_period_seconds = Some(if seconds < 0 { 1 } else { seconds });
         }
         let propagation = body.text("propagationPolicy");
         if !propagation.is_empty() {
-            self.propagation = propagation.into();
+            (self.propagation, self.orphan_dependents) = (propagation.into(), None);
         }
         if !body.at("orphanDependents").is_null() && !propagation.is_empty() {
             let why = "orphanDependents and deletionPropagation cannot be both set".to_string();
@@ -168,6 +175,7 @@ impl Options {
         }
         if let Some(orphans) = body.at("orphanDependents").as_bool() {
             self.propagation = if orphans { "Orphan" } else { "Background" }.into();
+            self.orphan_dependents = Some(orphans);
         }
         for (i, word) in body.items("dryRun").iter().enumerate() {
             if word != "All" {

@@ -42,9 +42,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         if request.object_name().is_empty() {
             return Err(Status::bad_request("metadata.name must name the pod").at("metadata.name").into());
         }
-        let (served, name) =
-            (objects::Served::stored(objects::registry::must(objects::registry::POD)), request.object_name().into());
-        return write::bind(&Request { served, name, subresource: "binding".into(), ..request.clone() }, view, context);
+        return write::bind(request, view, context);
     }
     if kind.create_only {
         return crate::review::answer(request, view);
@@ -62,7 +60,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         return Ok(Step::Answer(reply));
     }
     let operation = Operation::of(request).ok_or_else(Status::method_not_allowed)?;
-    if operation.connects() {
+    if operation.connects() || request.options.proxy_path.is_some() {
         crate::connect::admit(request, view)?;
     }
     Ok(match operation {

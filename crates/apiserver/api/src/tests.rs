@@ -13,6 +13,7 @@ mod parity;
 mod pod_security;
 mod refusals;
 mod resizing;
+mod reviews;
 mod rights;
 mod runtime_classes;
 mod services;

@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/service-accounts-admin.
 
-use crate::accept::{Expected, accept};
+use crate::accept::{TOKEN_REQUEST, accept};
 use crate::hooks::Attempt;
 use crate::{Call, Context, Reply, Request, Step, Stop};
 use authz::Identity;
@@ -18,12 +18,6 @@ const DELETION_GRACE_MS: i64 = 60_000;
 /// Allows for the clocks of the masters.
 const NOT_BEFORE_SLACK_S: i64 = 300;
 const BOUND: [(&str, KindId); 3] = [("pod", registry::POD), ("secret", registry::SECRET), ("node", registry::NODE)];
-const TOKEN_REQUEST: Expected = Expected {
-    group: "authentication.k8s.io",
-    version: "v1",
-    kind: "TokenRequest",
-    schema: "io.k8s.api.authentication.v1.TokenRequest",
-};
 
 /// A value of the signing Secret.
 pub fn setting(view: &View, name: &str) -> Option<String> {
@@ -132,6 +126,10 @@ fn bound_object<'a>(request: &Request, reference: BoundObjectReference, view: &'
 pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let (mut asked, mut warnings) = accept(request, &TOKEN_REQUEST, request.body.value.clone())?;
     let (account, mut errors) = (crate::read::find(request, view)?, FieldErrors::default());
+    let attempt = Attempt::creation(request, view);
+    AuthenticationTokenRequest::edit(&mut asked).spec().expiration_seconds().set_default(token::DEFAULT_S);
+    AuthenticationTokenRequest::edit(&mut asked).metadata().namespace().set(request.namespace.as_str());
+    attempt.mutate(&mut asked, &mut warnings)?;
     let named = AuthenticationTokenRequest::of(&asked);
     if !["", &request.name].contains(&named.name()) {
         errors.invalid("metadata.name", &named.name().into(), "must match the name of the service account");
@@ -159,7 +157,10 @@ pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Re
     for (field, value) in metadata {
         asked["metadata"][field] = value.into();
     }
-    warnings.extend(Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&asked)?);
+    if AuthenticationTokenRequest::of(&asked).spec().audiences().is_empty() {
+        AuthenticationTokenRequest::edit(&mut asked).spec().audiences().set(json!([issuer(view)]));
+    }
+    attempt.validate(&asked, &mut warnings)?;
     let bound = AuthenticationTokenRequest::of(&asked)
         .spec()
         .bound_object_ref()
@@ -174,7 +175,6 @@ pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Re
         &AuthenticationTokenRequest::of(&asked).spec().audiences().to_vec(),
         Some((context.now, seconds)),
     );
-    AuthenticationTokenRequest::edit(&mut asked).spec().audiences().set(claims["aud"].clone());
     let signed = if request.options.dry_run {
         "".into()
     } else {

@@ -117,6 +117,11 @@ pub(super) const RULES: &[Rule] = &[
     reject("admissionregistration.ParamKind", "apiVersion", Needs(has_api_version, "must be VERSION or GROUP/VERSION")),
     reject("admissionregistration.Mutation", "jsonPatch", Needs(has_one_patch, "excludes applyConfiguration")),
     tolerate("admissionregistration.Variable", "name", Holds(is_variable, "must be a CEL identifier")),
+    tolerate(
+        "admissionregistration.Validation",
+        "message",
+        Needs(|of| !text(&of["message"]).trim().contains('\n'), "must be one line of text"),
+    ),
     reject("admissionregistration.ParamRef", "name", Is(PathSegment)),
     tolerate("apiregistration.APIServiceCondition", "status", Required),
     tolerate("apiregistration.APIServiceCondition", "status", CONDITION_STATUS),

@@ -2,18 +2,24 @@
 
 use super::{propose, same_name, success_of_creation};
 use crate::accept::{self, accept};
+use crate::hooks::Attempt;
 use crate::outcome::{Pending, Step};
 use crate::read::find;
 use crate::{Context, Request};
 use objects::views::{Edit, NewCondition, Object, Pod};
-use objects::{FieldErrors, Status, Value, ValueExt, record};
+use objects::{FieldErrors, Served, Status, Value, ValueExt, record, registry};
 use state::{Op, Txn, View};
 
 pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<Step, crate::Stop> {
-    let kind = request.served.kind;
-    let (binding, mut warnings) = accept(request, &accept::BINDING, request.body.value.clone())?;
+    let (mut binding, mut warnings) = accept(request, &accept::BINDING, request.body.value.clone())?;
+    // The resource `bindings` does the same as the subresource.
+    let (attempt, kind) = (Attempt::creation(request, view), registry::must(registry::POD));
+    let (served, name) = (Served::stored(kind), request.object_name().into());
+    let request = &Request { served, name, subresource: "binding".into(), ..request.clone() };
     let old = find(request, view)?;
     same_name(request, &binding)?;
+    Object::edit(&mut binding).metadata().namespace().set(request.namespace.as_str());
+    attempt.mutate(&mut binding, &mut warnings)?;
     let (target, mut pod) = (binding.at("target"), old.value());
     let mut errors = FieldErrors::default();
     if !["Node", ""].contains(&target.text("kind")) {
@@ -43,7 +49,7 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
         let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
         return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).at("metadata.uid").into());
     }
-    warnings.extend(crate::hooks::Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&binding)?);
+    attempt.validate(&binding, &mut warnings)?;
     if let Some(added) = binding.at("metadata.annotations").as_object() {
         let before = pod.clone();
         pod.object("metadata.annotations").extend(added.clone());

@@ -2,10 +2,11 @@
 
 use super::{propose, same_name, success, with_claims};
 use crate::accept::{self, accept};
-use crate::hooks::{self, Attempt};
+use crate::hooks::{self, Attempt, Operation};
 use crate::outcome::{Pending, Reply, Step};
 use crate::read::find;
 use crate::{Context, Request, Stop, admission, conversion};
+use objects::views::Object;
 use objects::{Kind, Record, Status, Value, ValueExt, json, record, registry};
 use state::{Op, Txn, View};
 
@@ -17,7 +18,13 @@ pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Re
     };
     same_name(request, &eviction)?;
     (eviction["apiVersion"], eviction["kind"]) = ("policy/v1".into(), "Eviction".into());
-    warnings.extend(Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&eviction)?);
+    Object::edit(&mut eviction).metadata().namespace().set(request.namespace.as_str());
+    let attempt = Attempt::creation(request, view);
+    attempt.mutate(&mut eviction, &mut warnings)?;
+    if request.options.dry_run && eviction["deleteOptions"].is_object() {
+        eviction["deleteOptions"]["dryRun"] = json!(["All"]);
+    }
+    attempt.validate(&eviction, &mut warnings)?;
     let mut inner = request.clone();
     inner.options.take_delete_options(eviction.at("deleteOptions"))?;
     let charge = crate::disruption::charge(find(request, view)?, view, context.now)?;
@@ -62,8 +69,10 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     }
     let mut warnings = Vec::new();
     if request.subresource.is_empty() && hooks::may_apply(view, request.served.kind) {
-        warnings = Attempt { request, view, operation: "DELETE", old: &conversion::working_form(request, view, old)? }
-            .check(&Value::Null)?;
+        let old = &conversion::working_form(request, view, old)?;
+        let attempt = Attempt { request, view, operation: Operation::Delete, old };
+        attempt.mutate(&mut Value::Null, &mut warnings)?;
+        attempt.validate(&Value::Null, &mut warnings)?;
     }
     let mut object = old.value();
     let is_disrupted = objects::kinds::node::condition(&object, "DisruptionTarget") == "True";

@@ -155,7 +155,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         object.remove_at("metadata.resourceVersion");
     }
     let given_version = object.remove_at("metadata.resourceVersion");
-    let attempt = Attempt { request, view, operation: "CREATE", old: &Value::Null };
+    let attempt = Attempt::creation(request, view);
     mutate_new(&attempt, &mut object, context, &mut warnings)?;
     check_names(request, &mut object)?;
     if kind.id == registry::SIGNING_REQUEST {
@@ -175,9 +175,6 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         return Err(Status::bad_request(why).at("metadata.resourceVersion").into());
     }
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
-    if view.get(&key).is_some() && !generates_name(request) {
-        return Err(Status::already_exists(kind, &key.name).into());
-    }
     let mut checks = Vec::new();
     if let Some(definition) = conversion::definition(kind, view)? {
         if definition.is_terminating {
@@ -201,6 +198,9 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         }
     }
     attempt.validate(&object, &mut warnings)?;
+    if view.get(&key).is_some() && !generates_name(request) {
+        return Err(Status::already_exists(kind, &key.name).into());
+    }
     conversion::to_stored_form(request, view, &mut object)?;
     let encoded = encoded(&object)?;
     let pending = Pending {
@@ -229,8 +229,19 @@ fn mutate_new(
 ) -> Result<(), Stop> {
     if attempt.may_be_mutated() {
         let kind = attempt.request.served.kind;
+        for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+            object.object("metadata").remove(field);
+        }
+        // In Kubernetes, admission plugins add the taint and the finalizers of these kinds.
+        if [registry::NODE, registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind.id) {
+            (kind.strategy.prepare_create)(object);
+            object.remove_at("status.lastPhaseTransitionTime");
+        }
         (kind.default)(object);
         admission::complete(kind, object, attempt.view, context.rng)?;
+        if kind.id == registry::POD {
+            object.remove_at("status");
+        }
         attempt.mutate(object, warnings)?;
     }
     Ok(())
@@ -377,13 +388,7 @@ pub fn reviewed_creation(
         return created(object, kind, view, context, None);
     }
     let request = controller_request(Verb::Create, kind, &object, responses);
-    created(
-        object,
-        kind,
-        view,
-        context,
-        Some(Attempt { request: &request, view, operation: "CREATE", old: &Value::Null }),
-    )
+    created(object, kind, view, context, Some(Attempt::creation(&request, view)))
 }
 
 /// A controller's write of an object, as webhooks and policies see it.

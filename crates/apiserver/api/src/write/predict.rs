@@ -44,12 +44,12 @@ pub fn completed_pod(mut pod: Value, view: &View, context: &mut Context) -> Resu
 /// Whether a mutating webhook would be called for the creation of an object.
 pub fn has_mutating_webhook(object: &Value, kind: &'static Kind, view: &View) -> bool {
     let request = controller_request(Verb::Create, kind, object, &Responses::default());
-    Attempt { request: &request, view, operation: "CREATE", old: &Value::Null }.matches_mutating_webhook(object)
+    Attempt::creation(&request, view).matches_mutating_webhook(object)
 }
 
 fn apply_policies(object: &mut Value, kind: &'static Kind, view: &View, context: &mut Context) -> Result<(), Status> {
     let request = controller_request(Verb::Create, kind, object, &Responses::default());
-    let attempt = Attempt { request: &request, view, operation: "CREATE", old: &Value::Null };
+    let attempt = Attempt::creation(&request, view);
     if !attempt.may_be_mutated() {
         return Ok(());
     }

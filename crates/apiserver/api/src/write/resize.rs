@@ -1,7 +1,7 @@
 //! Submits a controller's resize of a pod to the webhooks and policies.
 
 use super::controller_request;
-use crate::hooks::Attempt;
+use crate::hooks::{Attempt, Operation};
 use crate::{Request, Responses, Stop, Verb};
 use objects::resources::sizes;
 use objects::views::Pod;
@@ -16,7 +16,7 @@ pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Resp
     }
     let kind = registry::must(registry::POD);
     let update = Request { subresource: "resize".into(), ..controller_request(Verb::Update, kind, resized, responses) };
-    let attempt = Attempt { request: &update, view, operation: "UPDATE", old };
+    let attempt = Attempt { request: &update, view, operation: Operation::Update, old };
     let mut mutated = resized.clone();
     attempt.mutate(&mut mutated, &mut Vec::new())?;
     if sizes(&mutated) != sizes(resized) {
@@ -30,5 +30,5 @@ pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Resp
     let mut as_new = resized.clone();
     Pod::edit(&mut as_new).spec().node_name().remove();
     Pod::edit(&mut as_new).spec().ephemeral_containers().remove();
-    Attempt { request: &creation, view, operation: "CREATE", old: &Value::Null }.validate(&as_new, &mut Vec::new())
+    Attempt::creation(&creation, view).validate(&as_new, &mut Vec::new())
 }

@@ -3,7 +3,7 @@
 use super::delete::is_released;
 use super::{accept_object, apply, check_names, propose, warnings_of, with_claims};
 use crate::accept::{self, accept, encoded};
-use crate::hooks::Attempt;
+use crate::hooks::{Attempt, Operation};
 use crate::outcome::{Pending, Reply, Step};
 use crate::read::{find, scale_of};
 use crate::{Context, Patch, Request, Stop, Verb, admission, conversion};
@@ -221,6 +221,9 @@ fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> 
         return Ok(());
     }
     (kind.default)(object);
+    if kind.id == registry::POD && object.at("spec.tolerations") != attempt.old.at("spec.tolerations") {
+        admission::add_default_tolerations(object);
+    }
     attempt.mutate(object, warnings)
 }
 
@@ -238,7 +241,8 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     check_names(request, &mut object)?;
     let is_scale = request.subresource == "scale";
     let old_scale = is_scale.then(|| scale_of(kind, &old_object));
-    let attempt = Attempt { request, view, operation: "UPDATE", old: old_scale.as_ref().unwrap_or(&old_object) };
+    let attempt =
+        Attempt { request, view, operation: Operation::Update, old: old_scale.as_ref().unwrap_or(&old_object) };
     let is_apply = request.patch == Some(Patch::Apply);
     // An apply's entries are put back below, and only webhooks read them before that.
     let managers = match is_apply && !attempt.may_be_mutated() {

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const EXPRESSIONS_MAX: usize = 1_000;
+/// A variable's error includes that of each variable that it uses.
+const CAUSE_CHARS_MAX: usize = 1_000;
 /// The first four are those of a webhook's match conditions. `params` needs a `paramKind`.
 const VARIABLES: [&str; 7] = ["object", "oldObject", "request", "authorizer", "namespaceObject", "variables", "params"];
 
@@ -107,6 +109,8 @@ pub(super) struct Scope<'a> {
     attempt: &'a Attempt<'a>,
     compiled: &'a Compiled,
     pub(super) variables: Vec<(&'static str, Val)>,
+    /// The errors of the policy's variables, by name.
+    failures: BTreeMap<String, Error>,
     pub(super) budget: Budget,
 }
 
@@ -151,7 +155,7 @@ impl<'a> Scope<'a> {
             ("request", expression::map(rest.map(|(name, value)| (name.as_str(), expression::from_json(value))))),
             ("authorizer", expression::with_entry(expression::authorizer([]), "requestResource", own_resource)),
         ];
-        Scope { attempt, compiled, variables, budget: Budget::default() }
+        Scope { attempt, compiled, variables, failures: BTreeMap::new(), budget: Budget::default() }
     }
 
     /// Adds what a policy sees besides the request: the namespace, its parameters and its variables.
@@ -160,14 +164,16 @@ impl<'a> Scope<'a> {
             self.attempt.namespace().map_or(Val::Null, |namespace| expression::from_json(&namespace.parsed()));
         self.variables.truncate(N_REQUEST_VARIABLES);
         self.variables.extend([("namespaceObject", namespace), ("params", expression::from_json(parameters))]);
+        self.failures.clear();
         let mut defined = expression::map([]);
         for variable in policy.variables() {
             self.variables.push(("variables", defined.clone()));
             let value = self.evaluate(variable.expression());
             self.variables.pop();
             // A variable that fails is an error only for the expressions that use it.
-            if let Ok(value) = value {
-                defined = expression::with_entry(defined, variable.name(), value);
+            match value {
+                Ok(value) => defined = expression::with_entry(defined, variable.name(), value),
+                Err(error) => drop(self.failures.insert(variable.name().into(), error)),
             }
         }
         self.variables.push(("variables", defined));
@@ -182,7 +188,21 @@ impl<'a> Scope<'a> {
             .unwrap_or(&unknown)
             .as_ref()
             .map_err(|why| Error::Failed(why.clone()))?;
-        compiled.evaluate(&self.variables, Some(&|check| is_allowed(self.attempt, check)), &mut self.budget)
+        let absent = |variable: &str, field: &str| match variable {
+            "variables" => {
+                let cause = self.failures.get(field)?;
+                Some(Err(Error::Failed(format!("variable {field:?} failed: {:.CAUSE_CHARS_MAX$}", cause.to_string()))))
+            }
+            // Kubernetes fails here. Stored policies of earlier releases compare these fields without testing for them.
+            "request" => super::review::OMITTED_IF_EMPTY.contains(&field).then(|| Ok("".into())),
+            _ => None,
+        };
+        compiled.evaluate_in_policy(
+            &self.variables,
+            &|check| is_allowed(self.attempt, check),
+            &absent,
+            &mut self.budget,
+        )
     }
 
     pub(super) fn holds(&mut self, item: Validation) -> Result<bool, String> {

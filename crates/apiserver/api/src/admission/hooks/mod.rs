@@ -6,6 +6,8 @@ mod expressions;
 mod mutations;
 mod policies;
 mod reach;
+mod review;
+mod unset;
 mod webhooks;
 
 pub(crate) use expressions::check_expressions;
@@ -16,19 +18,37 @@ use objects::selector::{Labels, Selector};
 use objects::views::{
     List, MatchResources, MutatingWebhook, MutatingWebhookConfiguration, NamedRuleWithOperations, Object,
 };
-use objects::{Key, KindId, Served, Value, json, registry};
+use objects::{Key, KindId, Served, Value, registry};
 use state::View;
 
 /// The user under which webhooks and policies see the creations of controllers.
 pub const CONTROLLER_USER: &str = "system:kube-controller-manager";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Create,
+    Update,
+    Delete,
+    Connect,
+}
+
+impl Operation {
+    fn name(self) -> &'static str {
+        match self {
+            Operation::Create => "CREATE",
+            Operation::Update => "UPDATE",
+            Operation::Delete => "DELETE",
+            Operation::Connect => "CONNECT",
+        }
+    }
+}
 
 /// One write, or one connection to a pod.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt<'a> {
     pub(crate) request: &'a Request,
     pub(crate) view: &'a View,
-    /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
-    pub(crate) operation: &'static str,
+    pub(crate) operation: Operation,
     /// Null unless the operation is `UPDATE` or `DELETE`.
     pub(crate) old: &'a Value,
 }
@@ -50,7 +70,11 @@ fn selects(selector: &Value, labels: &Labels) -> bool {
     Selector::from_object(selector).is_none_or(|selector| selector.matches(labels))
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    pub(crate) fn creation(request: &'a Request, view: &'a View) -> Attempt<'a> {
+        Attempt { request, view, operation: Operation::Create, old: &Value::Null }
+    }
+
     /// A broken webhook must not prevent its own removal, or the work of the masters themselves.
     fn is_exempt(&self) -> bool {
         self.request.served.group == objects::kinds::admission::GROUP
@@ -96,13 +120,6 @@ impl Attempt<'_> {
         webhooks::validate(self, object, warnings)
     }
 
-    /// Both steps, for an object that mutation cannot change.
-    pub(crate) fn check(&self, object: &Value) -> Result<Vec<String>, Stop> {
-        let mut warnings = Vec::new();
-        self.mutate(&mut object.clone(), &mut warnings)?;
-        self.validate(object, &mut warnings).map(|()| warnings)
-    }
-
     fn fits(&self, rule: NamedRuleWithOperations, served: &Served) -> bool {
         let (request, kind) = (self.request, served.kind);
         fn lists<'a>(names: List<'a, &'a str>, wanted: &str) -> bool {
@@ -110,9 +127,11 @@ impl Attempt<'_> {
         }
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-            ["*", kind.plural].contains(&resource) && ["*", &request.subresource].contains(&subresource)
+            // A Binding does the same as the subresource, so a rule for that covers both.
+            (kind.id == registry::BINDING && resource == "pods" && ["*", "binding"].contains(&subresource))
+                || (["*", kind.plural].contains(&resource) && ["*", &request.subresource].contains(&subresource))
         };
-        lists(rule.operations(), self.operation)
+        lists(rule.operations(), self.operation.name())
             && lists(rule.api_groups(), served.group)
             && lists(rule.api_versions(), served.version)
             && rule.resources().iter().any(is_resource)
@@ -135,19 +154,28 @@ impl Attempt<'_> {
             .or((rules.is_empty() && !criteria.cast::<MutatingWebhook>().client_config().is_set()).then_some(own))?;
         let is_excluded =
             criteria.exclude_resource_rules().iter().any(|rule| forms().any(|served| self.fits(rule, &served)));
-        let namespace = match own.kind.id {
-            registry::NAMESPACE => {
-                Some(labels_of(if object.is_null() { Object::of(self.old) } else { Object::of(object) }))
+        let is_selected = self.is_object_selected(criteria, object) && self.is_namespace_selected(criteria, object);
+        (!is_excluded && is_selected).then_some(served)
+    }
+
+    /// The options of a connection cannot have labels, so only an empty selector selects them.
+    fn is_object_selected(&self, criteria: MatchResources, object: &Value) -> bool {
+        let selector = criteria.object_selector();
+        if self.operation == Operation::Connect {
+            return selector.match_labels().is_empty() && selector.match_expressions().is_empty();
+        }
+        [object, self.old].iter().any(|side| !side.is_null() && selects(&selector.tree(), &labels_of(Object::of(side))))
+    }
+
+    fn is_namespace_selected(&self, criteria: MatchResources, object: &Value) -> bool {
+        let labels = match self.request.served.kind.id {
+            registry::NAMESPACE if object.is_null() || !self.request.subresource.is_empty() => {
+                Some(labels_of(Object::of(self.old)))
             }
+            registry::NAMESPACE => Some(labels_of(Object::of(object))),
             _ => self.namespace().map(|namespace| namespace.header.labels.to_map()),
         };
-        let is_selected = [object, self.old]
-            .iter()
-            .any(|side| !side.is_null() && selects(&criteria.object_selector().tree(), &labels_of(Object::of(side))));
-        (!is_excluded
-            && is_selected
-            && namespace.is_none_or(|labels| selects(&criteria.namespace_selector().tree(), &labels)))
-        .then_some(served)
+        labels.is_none_or(|labels| selects(&criteria.namespace_selector().tree(), &labels))
     }
 
     fn namespace(&self) -> Option<&objects::Record> {
@@ -167,31 +195,5 @@ impl Attempt<'_> {
             if is_outgoing { served.kind } else { self.request.served.kind },
             &self.request.responses,
         )
-    }
-
-    /// The AdmissionRequest.
-    fn described(&self, object: &Value, served: &Served) -> Result<Value, Stop> {
-        let (request, own, mut sides) = (self.request, &self.request.served, [object.clone(), self.old.clone()]);
-        sides.iter_mut().try_for_each(|side| self.translate(side, served, true))?;
-        let shown = if object.is_null() { &sides[1] } else { &sides[0] };
-        let (group, version) =
-            Object::of(shown).api_version().split_once('/').unwrap_or(("", Object::of(shown).api_version()));
-        let kind = json!({"group": group, "version": version, "kind": Object::of(shown).kind()});
-        let asked = if Object::of(shown).kind() == own.kind.kind {
-            json!({"group": own.group, "version": own.version, "kind": own.kind.kind})
-        } else {
-            kind.clone()
-        };
-        let resource =
-            |served: &Served| json!({"group": served.group, "version": served.version, "resource": served.kind.plural});
-        let options = [("CREATE", "CreateOptions"), ("UPDATE", "UpdateOptions"), ("DELETE", "DeleteOptions")]
-            .into_iter()
-            .find(|(operation, _)| *operation == self.operation);
-        Ok(json!({
-            "kind": kind, "resource": resource(served), "subResource": request.subresource, "requestKind": asked, "requestResource": resource(own), "requestSubResource": request.subresource,
-            "name": if request.name.is_empty() { Object::of(shown).name() } else { &request.name }, "namespace": request.namespace, "operation": self.operation,
-            "userInfo": crate::review::user_info(&request.identity), "dryRun": request.options.dry_run,
-            "options": options.map(|(_, kind)| json!({"apiVersion": "meta.k8s.io/v1", "kind": kind})), "object": sides[0], "oldObject": sides[1],
-        }))
     }
 }

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/mutating-admission-policy.
 
 use super::expressions::{Compiled, Scope};
-use super::{Attempt, has_any, policies, webhooks};
+use super::{Attempt, Operation, has_any, policies, webhooks};
 use crate::{Stop, conversion};
 use expression::Budget;
 use managed::Shape;
@@ -183,7 +183,7 @@ pub(super) fn mutate<'a>(
     object: &mut Value,
 ) -> Result<impl FnOnce(&mut Value) -> Result<(), Stop> + use<'a>, Stop> {
     let (mut budget, mut repeatable) = (Budget::default(), Vec::new());
-    let applies = are_configured(attempt.view) && ["CREATE", "UPDATE"].contains(&attempt.operation);
+    let applies = are_configured(attempt.view) && [Operation::Create, Operation::Update].contains(&attempt.operation);
     for binding in attempt.view.list(registry::MUTATING_POLICY_BINDING, "", None).take_while(|_| applies) {
         let key = Key::new(
             registry::MUTATING_POLICY,

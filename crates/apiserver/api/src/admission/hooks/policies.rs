@@ -29,10 +29,10 @@ pub(super) fn parameters(
         .ok_or_else(|| format!("failed to configure policy: the paramKind {} is not served", named.kind()))?;
     let namespace = match reference.namespace() {
         _ if !kind.namespaced => "",
-        "" if attempt.request.namespace.is_empty() => {
+        "" if attempt.namespace_name().is_empty() => {
             return Err("failed to configure binding: paramRef needs a namespace for a cluster-scoped object".into());
         }
-        "" => &attempt.request.namespace,
+        "" => attempt.namespace_name(),
         given => given,
     };
     let found: Vec<Value> = match reference.name() {
@@ -53,6 +53,10 @@ pub(super) fn parameters(
     }
 }
 
+fn is_message(text: &str) -> bool {
+    !text.is_empty() && text.len() <= 5 << 10 && !text.contains('\n')
+}
+
 /// (reason, message) of each validation that is false, or the error of one that cannot be evaluated.
 fn violations<'a>(
     scope: &mut Scope,
@@ -68,9 +72,9 @@ fn violations<'a>(
         Ok(false) => {
             let message =
                 match (scope.evaluate(validation.message_expression().unwrap_or_default()), validation.message()) {
-                    (Ok(Val::String(text)), _) if !text.trim().is_empty() && text.len() <= 5 << 10 => text.to_string(),
+                    (Ok(Val::String(text)), _) if is_message(text.trim()) => text.trim().into(),
                     (_, "") => format!("failed expression: {}", validation.expression().trim()),
-                    (_, message) => message.into(),
+                    (_, message) => message.trim().into(),
                 };
             Some(Ok((validation.reason(), message)))
         }

@@ -25,8 +25,10 @@ impl Rule {
 
     fn covers(&self, kind: &Kind) -> bool {
         let lists = |names: &BTreeSet<String>, name: &str| names.contains("*") || names.contains(name);
+        let is_listed =
+            lists(&self.resources, kind.plural) || (kind.id == registry::BINDING && self.resources.contains("pods"));
         // Events are served in two groups.
-        lists(&self.resources, kind.plural) && (lists(&self.groups, kind.group) || kind.id == registry::EVENT)
+        is_listed && (lists(&self.groups, kind.group) || kind.id == registry::EVENT)
     }
 }
 
@@ -61,7 +63,5 @@ pub(super) fn may_validate(view: &View, kind: &Kind) -> bool {
 
 /// Whether a webhook or a policy has a rule for this kind, or for one of its subresources.
 pub fn may_apply(view: &View, kind: &Kind) -> bool {
-    // A Binding is admitted as a subresource of its pod.
-    let kind = if kind.id == registry::BINDING { registry::must(registry::POD) } else { kind };
     may_mutate(view, kind) || may_validate(view, kind)
 }

@@ -1,7 +1,7 @@
 //! Mutating and validating admission webhooks.
 
-use super::Attempt;
 use super::expressions::{Compiled, Scope};
+use super::{Attempt, review, unset};
 use crate::{Call, Stop};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::budget::Exhausted;
@@ -139,23 +139,23 @@ pub(super) fn apply_change(
     change: impl FnOnce(&mut Value) -> Result<(), String>,
 ) -> Result<Result<Vec<String>, String>, Stop> {
     attempt.translate(object, served, true)?;
+    let (original, ty) = (object.clone(), review::type_of(object, served));
+    ty.inspect(|ty| unset::write_as_go(ty, object));
     let identity = |object: &Value| {
         let object = Object::of(object);
         [object.api_version(), object.kind(), object.namespace()].map(String::from)
     };
-    let before = identity(object);
     if let Err(why) = change(object) {
         return Ok(Err(why));
     }
-    if identity(object) != before {
+    if identity(object) != identity(&original) {
         return Ok(Err("it changes the kind or the namespace".into()));
     }
-    let mut unknown = Vec::new();
-    if Object::of(object).kind() == served.kind.kind {
-        match crate::accept::mutated(served, attempt.view, object.take()) {
-            Ok(accepted) => (*object, unknown) = accepted,
-            Err(status) => return Ok(Err(status.message)),
-        }
+    ty.inspect(|ty| unset::clear(ty, object, &original));
+    let unknown;
+    match crate::accept::mutated(served, attempt.view, object.take()) {
+        Ok(accepted) => (*object, unknown) = accepted,
+        Err(status) => return Ok(Err(status.message)),
     }
     attempt.translate(object, served, false)?;
     if Object::of(object).kind() == served.kind.kind && attempt.request.subresource != "status" {
