@@ -86,7 +86,7 @@
 - ground: deliberate
   reason: The deletion of a CustomResourceDefinition follows its propagation policy
   matches:
-  - '^verbs CustomResourceDefinition \| delete.*metadata\.finalizers: .* != .*"(orphan|foregroundDeletion)"'
+  - '^(verbs|admission) CustomResourceDefinition \| delete.*metadata\.finalizers: .* != .*"(orphan|foregroundDeletion)"'
   diverges: true
 - ground: deliberate
   reason: '`namespaces/finalize` changes no metadata'
@@ -116,6 +116,9 @@
   reason: '`autoscaling/v1` has no `autoscaling.alpha.kubernetes.io` annotations'
   matches:
   - 'annotations\.autoscaling\.alpha\.kubernetes\.io/current-metrics: .* != absent$'
+  - '^admission HorizontalPodAutoscaler .*\.annotations\.autoscaling\.(alpha\.kubernetes\.io/\S+: .* != absent$|balsa\.dev/v2-spec: absent != )'
+  - '^admission HorizontalPodAutoscaler .*reviews\.autoscaling-v2\.\S+\.currentMetrics\.resource\.current\.averageValue: "0" != absent$'
+  - '^admission HorizontalPodAutoscaler .*policy\.\w+\.metadata\.annotations: "set" != absent$'
 - ground: deliberate
   reason: A StatefulSet replaces a pod of an abandoned revision that is not ready. It also updates its only pod if no container runs in it
   matches:
@@ -276,7 +279,7 @@
   - '^\w+ APIService .*code: 422 != 20[01] \(.*local API(Service)?s may not'
   - |
     ^\w+ (Mutating|Validating)\w+ .*code: 422 != 20[01] \(.*(resourceNames\S*: Duplicate|matchConditions\S*\.name|admissionReviewVersions
-    |reinvocationPolicy: Required|validationActions\S*: Duplicate|operations\S*: Unsupported value: "DELETE"|variables\S*\.name)
+    |reinvocationPolicy: Required|validationActions\S*: Duplicate|operations\S*: Unsupported value: "DELETE"|variables\S*\.name|must not contain line breaks)
   - |
     ^(custom \w+ \| define|\w+ CustomResourceDefinition ).*code: (400|422|599) != 20[01] \(.*(openAPIV3Schema|deprecationWarning|selectableFields
     |additionalPrinterColumns\S*\.format|conversionReviewVersions|subresources\.status|connection closed)
@@ -326,6 +329,9 @@
   - '(RollingUpdateStatefulSetStrategy\.maxUnavailable=\S+|CustomResourceSubresources\.status=\{"unknown":1\}) \| body\.metadata\.generation: 1 != 2$'
   - '^apply PersistentVolumeClaim .*code: 200 != 422 .*changed: spec\.dataSource, spec\.dataSourceRef\)$'
   - '(JSONSchemaProps\.(items|additionalItems)=true|CustomResourceSubresources\.status=\{"unknown":1\}) \| (body\S+: absent != |missing warning)'
+  - '^admission DaemonSet .*reviews\.mutating\.\S+\.deprecated\.daemonset\.template\.generation: "0" != absent$'
+  - '^admission (Node|EndpointSlice) .*\| (reviews\.\w+|policy)\.\S+\.(configSource|deprecatedTopology)\S*: absent != '
+  - '^admission EndpointSlice \| patch apply.*\.metadata\.generation: 2 != 1$'
   - '^verbs DaemonSet .*(PartialObjectMetadata|table).*template\.generation: absent != "1"$'
   - '^\w+ DaemonSet .*managedFields\S+f:annotations\.(\.|f:deprecated\.daemonset\.template\.generation): '
   - '^fields Node \| (update|patch) \w*NodeConfigSource\..*code: (200 != (400|422)|422 != 200 \(the server rejected)'
@@ -381,7 +387,7 @@
   - 'code: 400 != 200 \(field label not supported: deprecatedSource'
 - ground: accepted-earlier
   reason: A deletion with `orphanDependents` returns 200, not 202
-  matches: ['"orphanDependents":false\} \| code: 202 != 200']
+  matches: ['orphanDependents(":false\}|=false) \| code: 202 != 200']
 
 - ground: deliberate
   reason: Values that cannot work are rejected when they are written
@@ -447,6 +453,7 @@
   reason: A Node's `proxy` subresource and the kubelet's port serve only monitoring pages
   matches:
   - '^subresources Node \| get (metrics|stats|proxy).* \| code: \d+ != (404|503)'
+  - '^admission Node \| \w+ proxy.* \| (code: \d+ != 40[45] |reviews\.\S+: .* != absent$)'
   - '\| discovery \| body\.resources\.nodes/(metrics|stats|proxy)\.'
 - ground: deliberate
   reason: Annotations that start with `balsa.dev/` hold the state of Balsa's controllers
@@ -494,6 +501,28 @@
   - '^state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
   - '^state\.(x\.\w+|order): '
   diverges: true
+- ground: deliberate
+  reason: "`request.name` always names the object"
+  matches:
+  - '^admission \w+ \| deletecollection.* \| (reviews\.[\w-]+|policy\.request)\.name: absent != "'
+  - '^admission Pod \| deletecollection.* \| (reviews\.\w+|policy\.request)\.options\.gracePeriodSeconds: '
+  - '^admission \w+ \| \w+ proxy :80.* \| (reviews\.\w+|policy\.request)\.name: "\$\{ns\}:80" != "\$\{ns\}"$'
+- ground: deliberate
+  reason: Webhooks do not see token and access reviews
+  matches: ['^admission \w+Review \| create[^|]*\| reviews\.\S+: .* != absent$']
+- ground: deliberate
+  reason: The options of a deletion have no preconditions that the client did not set
+  matches:
+  - '^admission .*\.options\.preconditions: "?\{\}"? != absent$'
+  - '^admission (Namespace|CustomResourceDefinition) \| delete.*\.options\.preconditions(\.uid: "<uid>"|: "\{\\"uid\\":\\"<uid>\\"\}") != absent$'
+  - '^admission (Namespace|CustomResourceDefinition) \| delete.*\.options\.gracePeriodSeconds: "?-1"? != "?1"?$'
+- ground: deliberate
+  reason: Admission sees a few defaults earlier or later than in Kubernetes
+  matches:
+  - '^admission VolumeAttributesClass .*reviews\.mutating\.object\.metadata\.finalizers: .* != absent$'
+  - '^admission Namespace .*reviews\.mutating\.object\.spec\.finalizers: absent != \["kubernetes"\]$'
+  - '^admission PersistentVolumeClaim .*reviews\.mutating\.object\.spec\.dataSource(Ref)?\.\w+: absent != '
+  - '^admission PersistentVolumeClaim .*(reviews\.validating\.object\.status\.phase: absent != "Pending"|policy\.object\.status: "set" != \{"phase":"set"\})$'
 
 - ground: unsupported
   reason: Only a sidecar can have its own `restartPolicy`
@@ -522,6 +551,9 @@
     |gcePersistentDisk|persistentDisk|gitRepo|glusterfs|iscsi|photonPersistentDisk|portworxVolume|quobyte|rbd|scaleIO|storage[oO][sS]
     |vsphereVolume|windowsOptions|auditAnnotations|[bB]ackend\.resource)[.:\[]
   - '(AzureDisk|ISCSI|RBD|ScaleIO)VolumeSource\..*body\.metadata\.\S*generation: "?1"? != "?2"?$'
+  - |
+    ^admission (DeviceClass|ResourceClaim|ResourceClaimTemplate|ResourceSlice|FlowSchema|PriorityLevelConfiguration) .*\|
+     (reviews\.\w+|policy)\.(object|oldObject)\.(spec\.|metadata\.generation: )
   - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
 - ground: unsupported
   reason: A feature that is *not supported* returns an error

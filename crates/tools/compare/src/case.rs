@@ -24,6 +24,14 @@ pub(crate) enum Part {
     Api,
     Controllers,
     Pods,
+    Admission,
+}
+
+impl Part {
+    /// Whether a step is observed by the state in which the cluster settles, and not by its response.
+    pub(crate) fn settles(self) -> bool {
+        matches!(self, Part::Controllers | Part::Pods)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -61,6 +69,12 @@ pub(crate) struct Request {
     pub(crate) content_type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) accept: Option<String>,
+    /// The user that the request impersonates, with all rights.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) user: String,
+    /// Further groups of that user.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) groups: Vec<String>,
     /// A string is sent as it is.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub(crate) body: Value,
@@ -125,6 +139,10 @@ impl Request {
         Request { edits: Some(edits), ..self }
     }
 
+    pub(crate) fn by(self, user: &str) -> Request {
+        Request { user: user.into(), ..self }
+    }
+
     pub(crate) fn save(self, name: &str) -> Request {
         Request { save: Some(name.into()), ..self }
     }
@@ -158,7 +176,7 @@ impl Request {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        self.method != "GET" && !self.path.contains("dryRun=All")
+        self.method != "GET" && !self.path.contains("dryRun=All") && self.user != crate::admission::probe::USER
     }
 }
 

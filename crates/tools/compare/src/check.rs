@@ -60,7 +60,7 @@ pub(crate) async fn replay<'a>(
         }
         let is_success = |observation: &Value| observation["code"].as_u64() < Some(300);
         let has_diverged = step.has_effect() && is_success(expected) != is_success(&actual);
-        if has_diverged || entry_diverges || (case.part != Part::Api && !outcome.findings.is_empty()) {
+        if has_diverged || entry_diverges || (case.part.settles() && !outcome.findings.is_empty()) {
             break;
         }
         earlier.push(actual);

@@ -41,7 +41,7 @@ pub(crate) async fn kubernetes(
         ("runtime-config", "admissionregistration.k8s.io/v1beta1=true"),
         ("authorization-mode", "RBAC"),
         ("allow-privileged", "true"),
-        ("disable-admission-plugins", if part == Part::Api { "" } else { "TaintNodesByCondition" }),
+        ("disable-admission-plugins", if part.settles() { "TaintNodesByCondition" } else { "" }),
     ];
     let mut plane = ControlPlane::start(programs, &dir.join("kubernetes"), 1, &flags).await?;
     // The nodes of the tests send no heartbeats.
@@ -50,13 +50,15 @@ pub(crate) async fn kubernetes(
         &[
             gates,
             ("controllers", "*,-node-lifecycle-controller,-ttl-controller,-root-ca-certificate-publisher-controller"),
-            ("pvclaimbinder-sync-period", if part == Part::Api { "15s" } else { "1s" }),
+            ("pvclaimbinder-sync-period", if part.settles() { "1s" } else { "15s" }),
         ],
     )?;
     plane.wait_for("/api/v1/namespaces/default/serviceaccounts/default").await?;
-    let cluster = Cluster { client: Client::new(&plane.kubeconfig()).await?, is_kubernetes: true, dir: dir.into() };
+    let client = Client::new(&plane.kubeconfig()).await?;
+    let mut cluster = Cluster { client, is_kubernetes: true, dir: dir.into(), recorder: None };
     match part {
         Part::Api => {}
+        Part::Admission => crate::admission::install(&mut cluster, &plane.kubeconfig()).await?,
         Part::Controllers => {
             for (i, name) in NODES.iter().enumerate() {
                 let labels = json!({"topology.kubernetes.io/zone": format!("zone-{}", (i + 1) % NODES.len() + 1)});
@@ -82,10 +84,12 @@ pub(crate) async fn kubernetes(
 pub(crate) async fn balsa(part: Part, balsa: &Path, dir: &Path) -> Result<Running<(Option<Server>, DevCluster)>> {
     let (n_workers, runtime) = if part == Part::Pods { ("1", "containerd") } else { ("0", "process") };
     let dev = DevCluster::up(balsa, dir, &["--masters", "1", "--workers", n_workers, "--runtime", runtime])?;
-    let cluster = Cluster { client: Client::new(&dev.kubeconfig()).await?, is_kubernetes: false, dir: dir.into() };
+    let client = Client::new(&dev.kubeconfig()).await?;
+    let mut cluster = Cluster { client, is_kubernetes: false, dir: dir.into(), recorder: None };
     let mut hollow = None;
     match part {
         Part::Api => {}
+        Part::Admission => crate::admission::install(&mut cluster, &dev.kubeconfig()).await?,
         Part::Controllers => {
             let mut command = Command::new(balsa);
             command.args([

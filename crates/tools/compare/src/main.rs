@@ -2,6 +2,7 @@
 
 #![recursion_limit = "256"]
 
+mod admission;
 mod api;
 mod case;
 mod check;
@@ -146,6 +147,10 @@ async fn compare(options: &Options, dir: &Path) -> Result<()> {
             let generator = api::Generator::load(&reference.client).await?;
             (generator.goals(), Box::new(seeds.map(move |seed| generator.case(seed))))
         }
+        Part::Admission => {
+            let generator = api::admission::Generator::load()?;
+            (generator.goals(), Box::new(seeds.map(move |seed| generator.case(seed))))
+        }
         Part::Controllers => (BTreeSet::new(), Box::new(seeds.map(controllers::case))),
         Part::Pods => (pods::goals(), Box::new(seeds.map(pods::case))),
     };
@@ -153,9 +158,8 @@ async fn compare(options: &Options, dir: &Path) -> Result<()> {
     let duration = Duration::from_secs(options.seconds);
     if options.record {
         let cases = stream::iter(cases).take_until(Box::pin(tokio::time::sleep(duration)));
-        let mut recordings = cases
-            .map(|case| check::record(reference, case, options.part == Part::Api))
-            .buffered(options.parallel.into());
+        let mut recordings =
+            cases.map(|case| check::record(reference, case, !options.part.settles())).buffered(options.parallel.into());
         while let Some(recording) = recordings.try_next().await? {
             print!("{}", recording.to_text()?);
         }

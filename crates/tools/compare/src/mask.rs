@@ -37,7 +37,7 @@ impl Mask {
         self.value("", value)
     }
 
-    fn learn_names(&mut self, value: &Value) {
+    pub(crate) fn learn_names(&mut self, value: &Value) {
         let (prefix, name) = (value.text("metadata.generateName"), value.text("metadata.name"));
         let prefix = prefix.get(..58).unwrap_or(prefix);
         if !prefix.is_empty() && name.strip_prefix(prefix).is_some_and(|suffix| suffix.len() == 5) {

@@ -92,7 +92,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             let (case, step) = (shrink::up_to(&recording.case, new[0].step), new[0].step);
-            let report = if case.part == Part::Api && case.steps.len() == 1 {
+            let report = if !case.part.settles() && case.steps.len() == 1 {
                 // A single request races with nothing.
                 Report {
                     findings: new.clone(),

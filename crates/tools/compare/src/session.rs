@@ -1,5 +1,6 @@
 //! Runs the steps of one case on one cluster.
 
+use crate::admission::{Recorder, probe};
 use crate::case::{Case, Part, Request, Step};
 use crate::mask::{self, Mask};
 use crate::{controllers, pods};
@@ -28,6 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) is_kubernetes: bool,
     /// A directory that pods can mount.
     pub(crate) dir: PathBuf,
+    /// The cluster's webhooks, in the part `admission`.
+    pub(crate) recorder: Option<Recorder>,
 }
 
 pub(crate) struct Response {
@@ -72,12 +75,18 @@ impl Cluster {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        let head = http::Request::builder()
+        let mut head = http::Request::builder()
             .method(request.method.as_str())
             .uri(uri)
             .header("user-agent", mask::MANAGER)
             .header("accept", request.accept.as_deref().unwrap_or("application/json"))
             .header("content-type", request.content_type.as_deref().unwrap_or("application/json"));
+        if !request.user.is_empty() {
+            head = head.header("impersonate-user", &request.user);
+            for group in request.groups.iter().map(String::as_str).chain(["system:masters"]) {
+                head = head.header("impersonate-group", group);
+            }
+        }
         let response = match self.client.send(head.body(version(body, STABLE, BETA).into())?).await {
             Ok(response) => response,
             Err(error) => {
@@ -167,7 +176,10 @@ impl<'a> Session<'a> {
             Step::Pod(step) => observation["codes"] = step.perform(self).await?.into(),
             Step::Host(step) => step.perform(&self.dir)?,
         }
-        if self.case.part != Part::Api {
+        if let (Step::Request(request), Some(recorder)) = (step, &self.cluster.recorder) {
+            self.add_reviews(request, recorder, &mut observation);
+        }
+        if self.case.part.settles() {
             observation.remove_at("body");
             observation.remove_at("warnings");
             self.settle(&mut observation, is_expected).await?;
@@ -175,6 +187,33 @@ impl<'a> Session<'a> {
             sleep(Duration::from_millis(400)).await;
         }
         Ok(observation)
+    }
+
+    /// A request that fails can do so before or after admission. No stream has anything to connect to, so all of them fail.
+    fn add_reviews(&mut self, request: &Request, recorder: &Recorder, observation: &mut Value) {
+        let mut reviews = recorder.take(self.variables.text("ns"));
+        let is_stream = reviews.at("validating.operation") == "CONNECT";
+        if observation["code"].as_u64() >= Some(300) && !is_stream {
+            return;
+        }
+        for (webhook, review) in reviews.as_object_mut().into_iter().flatten() {
+            observation["reviews"][webhook] = self.masked_objects(review.take(), request);
+        }
+    }
+
+    /// Masks a review, or the variables of a policy.
+    fn masked_objects(&mut self, mut seen: Value, request: &Request) -> Value {
+        for side in ["object", "oldObject"] {
+            if let Some(object) = seen.get_mut(side).filter(|object| object.is_object()) {
+                mask::ignore(object, &request.ignore);
+                if side == "oldObject" && request.resource_path().ends_with("/status") {
+                    // Controllers write the stored status at their own pace.
+                    object.remove_at("status");
+                }
+                self.mask.learn_names(object);
+            }
+        }
+        self.mask.apply(&seen)
     }
 
     fn expand(&self, text: &str) -> String {
@@ -210,6 +249,10 @@ impl<'a> Session<'a> {
             response = self.send(request).await?;
         }
         let Response { code, mut body, warnings } = response;
+        if let Some(variables) = probe::variables(&body) {
+            // The request has passed all built-in checks.
+            return Ok(json!({"code": 200, "policy": self.masked_objects(variables, request)}));
+        }
         if code >= 300 {
             let message = self.mask.text(body.as_str().unwrap_or(body.text("message")));
             let mut observation = json!({"code": code, "reason": body["reason"], "message": shortened(&message)});

@@ -13,9 +13,9 @@ fn parts(test: &str) -> &'static [&'static str] {
     }
     if !nix::unistd::geteuid().is_root() {
         testkit::skip(test, "real pods need root");
-        return &["api", "controllers"];
+        return &["api", "admission", "controllers"];
     }
-    &["api", "controllers", "pods"]
+    &["api", "admission", "controllers", "pods"]
 }
 
 #[test]

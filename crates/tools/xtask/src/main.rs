@@ -58,7 +58,7 @@ cargo xtask generate        rewrites every generated file
 cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             field sets, and generate odd objects and CEL
                             expressions, side by side (600 s for each crate)
-cargo xtask compare api|controllers|pods [--seed N] [--seconds N] ...
+cargo xtask compare api|admission|controllers|pods [--seed N] [--seconds N] ...
                             runs seeded cases against Balsa and Kubernetes, and
                             prints each difference as a case (10 min; `pods`
                             as root); `compare --help` lists its flags

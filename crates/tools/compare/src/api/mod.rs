@@ -1,5 +1,6 @@
 //! Generates cases for the API.
 
+pub(crate) mod admission;
 mod apply;
 mod custom;
 mod fields;
