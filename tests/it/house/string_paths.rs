@@ -36,10 +36,12 @@ fn counts(sources: &[(String, String)]) -> BTreeMap<&str, usize> {
     let validator = Regex::new(&format!(r"(?ms)^{signature}.*?^\}}|^    {signature}.*?^    \}}")).unwrap();
     let string_path =
         Regex::new(r#"\.(at|text|items|remove_at|object|member)\(\s*"|\.(set|default_to)\(\s*"[^"]*","#).unwrap();
+    // `Status::at` names the field of an error.
+    let cause = Regex::new(r"Status::\w+\([^;.]*(\.name[^;.]*)?\)\s*\.at\(").unwrap();
     let mut counts = BTreeMap::new();
     for (path, code) in sources {
-        let name = path.split('/').nth(2).unwrap();
-        *counts.entry(name).or_default() += string_path.find_iter(&validator.replace_all(code, "")).count();
+        let (name, code) = (path.split('/').nth(2).unwrap(), validator.replace_all(code, ""));
+        *counts.entry(name).or_default() += string_path.find_iter(&cause.replace_all(&code, "")).count();
     }
     counts.retain(|_, count| *count > 0);
     counts

@@ -9,7 +9,7 @@ use objects::{Status, Value, ValueExt, json};
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-pub(super) fn merge(pod: &mut Value) -> Result<(), Status> {
+pub(crate) fn merge(pod: &mut Value) -> Result<(), Status> {
     let spec = Pod::of(pod).spec();
     if !spec.affinity().is_set() && spec.topology_spread_constraints().is_empty() {
         return Ok(());

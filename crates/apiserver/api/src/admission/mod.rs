@@ -2,7 +2,7 @@
 
 pub(crate) mod delegation;
 pub mod hooks;
-mod label_keys;
+pub(crate) mod label_keys;
 mod level_4;
 pub(crate) mod pod_security;
 pub mod quota;
@@ -39,28 +39,14 @@ pub(crate) fn is_needed(key: &Key) -> bool {
     is_system_namespace || in_system && is_one
 }
 
-/// What a new object is given before it is validated.
-/// Running it again changes nothing, so it runs both before and after the webhooks.
-pub(crate) fn complete(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
-    if kind.id == registry::POD { complete_pod(object, view, rng) } else { Ok(()) }
-}
-
-/// What a new object must meet once nothing changes it any more.
-pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
-    match kind.id {
-        registry::POD => {
-            crate::admission::pod_security::enforce(Pod::of(object), view)?;
-            admit_exclusive_claims(object, view)?;
-            admit_features(object, view)?;
-            label_keys::merge(object)
-        }
-        registry::DEFINITION => draw_kind_id(object, view, rng),
-        _ => Ok(()),
-    }
+pub(crate) fn check_new_pod(pod: &Value, view: &View) -> Result<(), Status> {
+    pod_security::enforce(Pod::of(pod), view)?;
+    admit_exclusive_claims(pod, view)?;
+    admit_features(pod, view)
 }
 
 /// Draws UIDs until the ID that follows from it has no claim, no objects and no history.
-fn draw_kind_id(crd: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
+pub(crate) fn draw_kind_id(crd: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
     const DEFINITIONS_MAX: usize = 2_000;
     if view.list(registry::DEFINITION, "", None).count() >= DEFINITIONS_MAX {
         return Err(Status::forbidden(
@@ -81,7 +67,7 @@ fn draw_kind_id(crd: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
 }
 
 /// The validation that needs more than the kind's own rules: schemas and expressions.
-pub(crate) fn validate(
+pub(crate) fn validate_schemas(
     kind: &Kind,
     object: &mut Value,
     old: Option<&Value>,
@@ -143,7 +129,7 @@ pub(crate) fn require_level(view: &View, needed: u32, what: &str) -> Result<(), 
 }
 
 /// Pods and claims are checked when they are created or resized.
-pub(crate) fn within_limits(kind: &Kind, object: &Value, old: Option<&Value>, view: &View) -> Result<(), Status> {
+pub(crate) fn check_limit_ranges(kind: &Kind, object: &Value, old: Option<&Value>, view: &View) -> Result<(), Status> {
     let is_checked = (kind.id == registry::POD && old.is_none_or(|old| sizes(old) != sizes(object)))
         || (kind.id == registry::PERSISTENT_VOLUME_CLAIM
             && old.is_none_or(|old| old.at("spec.resources") != object.at("spec.resources")));
@@ -233,7 +219,7 @@ pub(crate) fn may_read_parameters(identity: &Identity, kind: &Kind, object: &Val
 }
 
 /// What is asked of valid objects, new or changed, in view of the others.
-pub(crate) fn check(kind: &Kind, object: &Value, view: &View) -> Result<(), Status> {
+pub(crate) fn check_cluster_settings(kind: &Kind, object: &Value, view: &View) -> Result<(), Status> {
     let name = object.text("metadata.name");
     if Key::new(kind.id, object.text("metadata.namespace"), name) == objects::network::key() {
         let mut errors = objects::FieldErrors::default();
@@ -328,7 +314,8 @@ pub(crate) fn no_escalation(
     Err(Status::forbidden(kind, object.text("metadata.name"), &why).at(field))
 }
 
-fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
+/// Running it again changes nothing, so it runs both before and after the webhooks.
+pub(crate) fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
     if pod.text("spec.serviceAccountName").is_empty() {
         pod.set("spec.serviceAccountName", "default");
         pod.set("spec.serviceAccount", "default");

@@ -66,7 +66,10 @@ fn a_rule_of_a_type_spares_stored_objects_and_their_pods() {
     stored.set("metadata.namespace", "default");
     let (view, context) = (cluster.view(), &mut Context { now: NOW, rng: &mut Rng::new(1) });
     let its_pod = json!({"metadata": stored["metadata"], "spec": stored.at("spec.template.spec")});
-    assert!(crate::creation(its_pod, registry::must(registry::POD), &view, context).is_ok());
+    assert!(crate::creation(its_pod.clone(), registry::must(registry::POD), &view, context).is_ok());
+    assert!(
+        crate::reviewed_creation(its_pod, registry::must(registry::POD), &view, context, &Responses::default()).is_ok()
+    );
     let (op, _) = crate::creation(stored, registry::must(registry::DEPLOYMENT), &view, context).unwrap();
     cluster.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
 

@@ -1,75 +1,127 @@
 //! Bindings: a pod is given its node, once.
 
-use super::{propose, same_name, success_of_creation};
+use super::pipeline::Stages;
+use super::propose::{Change, Proposal};
+use super::{same_name, success_of_creation};
 use crate::accept::{self, accept};
+use crate::admission::pod_security;
 use crate::hooks::Attempt;
-use crate::outcome::{Pending, Step};
+use crate::outcome::Pending;
 use crate::read::find;
-use crate::{Context, Request};
+use crate::{Request, Stop};
 use objects::views::{Edit, NewCondition, Object, Pod};
 use objects::{FieldErrors, Served, Status, Value, ValueExt, record, registry};
-use state::{Op, Txn, View};
+use state::{Op, View};
 
-pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<Step, crate::Stop> {
-    let (mut binding, mut warnings) = accept(request, &accept::BINDING, request.body.value.clone())?;
-    // The resource `bindings` does the same as the subresource.
-    let (attempt, kind) = (Attempt::creation(request, view), registry::must(registry::POD));
-    let (served, name) = (Served::stored(kind), request.object_name().into());
-    let request = &Request { served, name, subresource: "binding".into(), ..request.clone() };
-    let old = find(request, view)?;
-    same_name(request, &binding)?;
-    Object::edit(&mut binding).metadata().namespace().set(request.namespace.as_str());
-    attempt.mutate(&mut binding, &mut warnings)?;
-    let (target, mut pod) = (binding.at("target"), old.value());
-    let mut errors = FieldErrors::default();
-    if !["Node", ""].contains(&target.text("kind")) {
-        errors.unsupported("target.kind", target.at("kind"), &["Node", "<empty>"]);
+pub(super) struct Binding<'a> {
+    /// The request as webhooks and policies see it.
+    attempt: Attempt<'a>,
+    of_pod: &'a Request,
+    view: &'a View,
+    binding: Value,
+    pod: Value,
+    warnings: Vec<String>,
+}
+
+/// The resource `bindings` does the same as the subresource of the pod.
+pub(super) fn request_of_pod(request: &Request) -> Request {
+    let (served, name) = (Served::stored(registry::must(registry::POD)), request.object_name().into());
+    Request { served, name, subresource: "binding".into(), ..request.clone() }
+}
+
+impl<'a> Binding<'a> {
+    pub(super) fn new(request: &'a Request, of_pod: &'a Request, view: &'a View) -> Binding<'a> {
+        let attempt = Attempt::creation(request, view);
+        Binding { attempt, of_pod, view, binding: Value::Null, pod: Value::Null, warnings: Vec::new() }
     }
-    if target.text("name").is_empty() {
+
+    fn conflict(&self, why: &str) -> Status {
+        Status::conflict(self.of_pod.served.kind, &format!("{}/binding", self.of_pod.name), why)
+    }
+}
+
+impl Stages for Binding<'_> {
+    fn decode(&mut self) -> Result<(), Stop> {
+        (self.binding, self.warnings) = accept(self.of_pod, &accept::BINDING, self.of_pod.body.value.clone())?;
+        self.pod = find(self.of_pod, self.view)?.value();
+        same_name(self.of_pod, &self.binding)?;
+        Object::edit(&mut self.binding).metadata().namespace().set(self.of_pod.namespace.as_str());
+        Ok(())
+    }
+
+    fn mutate(&mut self) -> Result<(), Stop> {
+        self.attempt.mutate(&mut self.binding, &mut self.warnings)
+    }
+
+    fn prepare(&mut self) -> Result<(), Stop> {
+        let added = Object::of(&self.binding).metadata().annotations();
+        if added.is_object() {
+            let annotations = Object::edit(&mut self.pod).metadata().annotations().members_mut();
+            annotations.extend(added.iter().map(|(key, value)| (key.into(), value.into())));
+        }
+        Ok(())
+    }
+
+    fn validate(&mut self) -> Result<(), Stop> {
+        let (kind, mut errors) = (self.of_pod.served.kind, FieldErrors::default());
+        validate_target(&self.binding, &mut errors);
+        if errors.is_empty() {
+            objects::validate::metadata(&self.pod, kind, &mut errors);
+        }
+        if errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, &self.of_pod.name, errors).into()) }
+    }
+
+    fn admit(&mut self) -> Result<(), Stop> {
+        let (pod, name, uid) = (Pod::of(&self.pod), &self.of_pod.name, Object::of(&self.binding).uid());
+        let node = pod.spec().node_name();
+        if !node.is_empty() {
+            return Err(self.conflict(&format!("pod {name} is already assigned to node {node:?}")).into());
+        }
+        if pod.metadata().deletion_timestamp().is_some() {
+            return Err(self.conflict(&format!("pod {name} is being deleted, cannot be assigned to a host")).into());
+        }
+        if !pod.spec().scheduling_gates().is_empty() {
+            return Err(self.conflict(&format!("pod {name} has non-empty .spec.schedulingGates")).into());
+        }
+        if !uid.is_empty() && uid != pod.uid() {
+            let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", pod.uid());
+            return Err(self.conflict(&why).at("metadata.uid").into());
+        }
+        // An annotation can select an AppArmor profile.
+        if Object::of(&self.binding).metadata().annotations().is_object() {
+            let stored = find(self.of_pod, self.view)?.value();
+            pod_security::review(self.of_pod.served.kind, &self.pod, Some(&stored), self.view)?;
+        }
+        Ok(())
+    }
+
+    fn review(&mut self) -> Result<(), Stop> {
+        self.attempt.validate(&self.binding, &mut self.warnings)
+    }
+
+    fn commit(mut self) -> Result<Proposal, Stop> {
+        let old = find(self.of_pod, self.view)?;
+        bind_object(Pod::edit(&mut self.pod), self.binding.text("target.name"), self.view.stamp());
+        let op = Op::Update { key: old.key.clone(), assumed: old.header.revision, object: record::encode(&self.pod) };
+        let pending = Pending {
+            key: old.key.clone(),
+            written: None,
+            instead: Some(success_of_creation()),
+            created: true,
+            warnings: self.warnings,
+            revision_given: false,
+        };
+        Ok(Proposal::Change(Change::new(op, pending)))
+    }
+}
+
+fn validate_target(binding: &Value, errors: &mut FieldErrors) {
+    if !["Node", ""].contains(&binding.text("target.kind")) {
+        errors.unsupported("target.kind", binding.at("target.kind"), &["Node", "<empty>"]);
+    }
+    if binding.text("target.name").is_empty() {
         errors.required("target.name", "");
     }
-    if !errors.is_empty() {
-        return Err(Status::invalid(kind, &request.name, errors).into());
-    }
-    let node = pod.text("spec.nodeName");
-    if !node.is_empty() {
-        let why = format!("pod {} is already assigned to node {node:?}", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
-    }
-    if old.header.deletion.is_some() {
-        let why = format!("pod {} is being deleted, cannot be assigned to a host", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
-    }
-    if !pod.items("spec.schedulingGates").is_empty() {
-        let why = format!("pod {} has non-empty .spec.schedulingGates", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
-    }
-    let uid = binding.text("metadata.uid");
-    if !uid.is_empty() && uid != old.header.uid {
-        let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).at("metadata.uid").into());
-    }
-    attempt.validate(&binding, &mut warnings)?;
-    if let Some(added) = binding.at("metadata.annotations").as_object() {
-        let before = pod.clone();
-        pod.object("metadata.annotations").extend(added.clone());
-        crate::admission::pod_security::review(kind, &pod, Some(&before), view)?;
-    }
-    objects::validate::metadata(&pod, kind, &mut errors);
-    if !errors.is_empty() {
-        return Err(Status::invalid(kind, &request.name, errors).into());
-    }
-    bind_object(Pod::edit(&mut pod), target.text("name"), view.stamp());
-    let op = Op::Update { key: old.key.clone(), assumed: old.header.revision, object: record::encode(&pod) };
-    let pending = Pending {
-        key: old.key.clone(),
-        written: None,
-        instead: Some(success_of_creation()),
-        created: true,
-        warnings,
-        revision_given: false,
-    };
-    Ok(propose(request, view, Txn { ops: vec![op], ..Txn::default() }, pending)?)
 }
 
 /// Binds a pod: the node's name and the PodScheduled condition.

@@ -1,6 +1,7 @@
 //! Predicts what admission will make of an object, without writing it and without calling a webhook.
 
-use super::{controller_request, creation};
+use super::controller::{controller_request, creation, unreviewed_creation};
+use super::object::show_defaults;
 use crate::hooks::Attempt;
 use crate::{Context, Responses, Stop, Verb, admission};
 use objects::views::{Object, Pod};
@@ -25,7 +26,7 @@ pub fn rejection(object: Value, kind: &'static Kind, view: &View, context: &mut 
         return Some(status);
     }
     // A webhook can add what a namespace requires of a pod, but it cannot make room in a quota.
-    let (op, _) = super::created(object.clone(), kind, view, context, None).ok()?;
+    let (op, _) = unreviewed_creation(object.clone(), kind, view, context).ok()?;
     if kind.id == registry::POD && crate::quota::lacks_sizes(Pod::of(&object), view) {
         return None;
     }
@@ -37,7 +38,7 @@ pub fn completed_pod(mut pod: Value, view: &View, context: &mut Context) -> Resu
     let kind = registry::must(registry::POD);
     apply_policies(&mut pod, kind, view, context)?;
     (kind.default)(&mut pod);
-    admission::complete(kind, &mut pod, view, context.rng)?;
+    admission::complete_pod(&mut pod, view, context.rng)?;
     Ok(pod)
 }
 
@@ -55,8 +56,7 @@ fn apply_policies(object: &mut Value, kind: &'static Kind, view: &View, context:
     }
     Object::edit(object).api_version().set(kind.api_version());
     Object::edit(object).kind().set(kind.kind);
-    (kind.default)(object);
-    admission::complete(kind, object, view, context.rng)?;
+    show_defaults(kind, object, view, context)?;
     match attempt.apply_policies(object) {
         Err(Stop::Fail(status)) => Err(status),
         // A policy's parameters need a conversion webhook. The real creation calls it.

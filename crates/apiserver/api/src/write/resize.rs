@@ -1,6 +1,6 @@
 //! Submits a controller's resize of a pod to the webhooks and policies.
 
-use super::controller_request;
+use super::controller::controller_request;
 use crate::hooks::{Attempt, Operation};
 use crate::{Request, Responses, Stop, Verb};
 use objects::resources::sizes;
