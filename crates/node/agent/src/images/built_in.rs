@@ -1,7 +1,7 @@
 //! Decides whether a pod may use an image of the built-in registry. All pods of a node share its cache, so a master is
 //! asked before every start.
 
-use crate::pod::{Refused, Task};
+use crate::pod::{NotStarted, Reason, Task};
 use async_trait::async_trait;
 use objects::images::is_built_in;
 use objects::views::Pod;
@@ -91,32 +91,29 @@ impl Task<'_> {
     }
 
     /// Whether the node has a copy of the image that this pod may use. Fails if the pod may not pull it either.
-    pub(super) async fn has_usable_copy(&mut self, container: &str, name: &str) -> Result<bool, Refused> {
+    pub(super) async fn has_usable_copy(&mut self, container: &str, name: &str) -> Result<bool, NotStarted> {
         let cached = self.inspect(name).await?;
         if !is_built_in(name) {
             if cached.as_ref().is_some_and(|cached| is_found_by_id(name, cached)) {
-                return Err((
-                    "InvalidImageName",
-                    "an image of balsa.internal cannot be used by its ID; use its name".into(),
-                ));
+                let why = "an image of balsa.internal cannot be used by its ID; use its name";
+                return Err(NotStarted::Failed(Reason::InvalidImageName, why.into()));
             }
             return Ok(cached.is_some());
         }
-        let image: oci::Image = name.parse().map_err(|why| ("InvalidImageName", format!("{name:?}: {why}")))?;
+        let image: oci::Image =
+            name.parse().map_err(|why| NotStarted::Failed(Reason::InvalidImageName, format!("{name:?}: {why}")))?;
         let Some(source) = &self.shared.options.image_source else {
-            return Err((
-                "ErrImagePull",
-                "this node's runtime cannot pull from balsa.internal; run `balsa doctor`".into(),
-            ));
+            let why = "this node's runtime cannot pull from balsa.internal; run `balsa doctor`";
+            return Err(NotStarted::Failed(Reason::ImagePull, why.into()));
         };
         let start = Start {
             is_own_namespace: image.repository.namespace == Pod::of(&self.assignment.pod).namespace(),
             is_restart: self.has_run(container, name),
         };
         let access = source.access(&self.uid, &as_cached(image, cached.as_ref())).await;
-        let access = access.or(self.image_access.remove(name));
-        self.image_access.insert(name.into(), access.clone());
-        Ok(may_use_cache(access, start).map_err(|why| ("ErrImagePull", why))? && cached.is_some())
+        let access = access.or(self.images.access.remove(name));
+        self.images.access.insert(name.into(), access.clone());
+        Ok(may_use_cache(access, start).map_err(|why| NotStarted::Failed(Reason::ImagePull, why))? && cached.is_some())
     }
 }
 

@@ -7,13 +7,13 @@ pub(crate) mod trial;
 
 use crate::assigned::Pods;
 use crate::connection::events::Events;
-use crate::pod::{Refused, Task};
+use crate::pod::{self, NotStarted, Reason, Task, Wait};
 use crate::{Base, Options, Worlds};
 use objects::{Event, Timestamp, Value, ValueExt};
 use parking_lot::Mutex;
 use podlife::{Collection, ImageMemory};
 use runtime::{Image, reference};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +24,6 @@ const REPORTED_MAX: usize = 50;
 const NAMES_MAX: usize = 5;
 /// How often the disk is looked at; as often as images grow old enough to go, where that is sooner.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
-/// Why a container does not start yet: no failure, its image is on its way.
-pub(crate) const PULLING: &str = "Pulling";
 
 /// For listing and removing images.
 pub(crate) struct State {
@@ -43,6 +41,17 @@ impl State {
     }
 }
 
+/// The images of one pod.
+#[derive(Default)]
+pub(crate) struct PodImages {
+    /// By image. A pull may take minutes, in which the pod must still be probed, and stopped.
+    pub(crate) pulls: BTreeMap<String, Pull>,
+    /// The last response of a master about each built-in image.
+    access: BTreeMap<String, built_in::ImageAccess>,
+    /// The image volumes whose image is here, by name.
+    pub(crate) volumes: BTreeSet<String>,
+}
+
 /// A pull that was asked for: since when, and its result once it is over.
 pub(crate) struct Pull {
     since: Timestamp,
@@ -55,15 +64,15 @@ fn is_denial(error: &str) -> bool {
 }
 
 impl Task<'_> {
-    pub(crate) async fn inspect(&self, image: &str) -> Result<Option<Image>, Refused> {
+    pub(crate) async fn inspect(&self, image: &str) -> Result<Option<Image>, NotStarted> {
         let told = self.shared.options.runtime.image(image).await;
-        told.map_err(|error| ("ImageInspectError", error.to_string()))
+        told.map_err(|error| NotStarted::Failed(Reason::ImageInspect, error.to_string()))
     }
 
     /// Starts pulling an image; the task is woken with the result.
     fn pull(&mut self, image: &str) {
-        self.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
-        let (runtime, pulled) = (self.shared.options.runtime.clone(), self.pulled.clone());
+        self.images.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
+        let (runtime, events) = (self.shared.options.runtime.clone(), self.events.clone());
         let (logins, problems) =
             crate::images::logins::for_image(&self.assignment, self.shared.options.registry_auth.as_deref(), image);
         for problem in problems {
@@ -74,11 +83,12 @@ impl Task<'_> {
             if let Some(source) = source
                 && let Err(error) = source.configure().await
             {
-                return drop(pulled.send((image, Err(format!("cannot configure the registries: {error}")))).await);
+                let result = Err(format!("cannot configure the registries: {error}"));
+                return drop(events.send(pod::Event::Pulled { image, result }).await);
             }
             let attempts = crate::images::pull::with_logins(&*runtime, &image, &logins);
             let result = crate::images::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
-            drop(pulled.send((image, result)).await);
+            drop(events.send(pod::Event::Pulled { image, result }).await);
         }));
     }
 
@@ -91,40 +101,43 @@ impl Task<'_> {
     }
 
     /// Sees to it that a container's image is here.
-    pub(crate) async fn image(&mut self, name: &str, image: &str, policy: &str) -> Result<(), Refused> {
+    pub(crate) async fn image(&mut self, name: &str, image: &str, policy: &str) -> Result<(), NotStarted> {
         if let Err(why) = reference::asked_for(image) {
             let message = format!("Failed to apply default image tag {image:?}: {why}");
             self.note("Warning", "InspectFailed", message.clone(), name);
-            return Err(("InvalidImageName", message));
+            return Err(NotStarted::Failed(Reason::InvalidImageName, message));
         }
-        if self.pulls.get(image).is_some_and(|pull| pull.result.is_none()) {
-            return Err((PULLING, String::new()));
+        if self.images.pulls.get(image).is_some_and(|pull| pull.result.is_none()) {
+            return Err(NotStarted::Waiting(Wait::ImagePull));
         }
         let present = self.has_usable_copy(name, image).await;
-        let present = present.inspect_err(|(_, why)| self.note("Warning", "Failed", why.clone(), name))?;
+        if let Err(NotStarted::Failed(_, why)) = &present {
+            self.note("Warning", "Failed", why.clone(), name);
+        }
+        let present = present?;
         match (policy, present) {
             ("Never", false) => {
                 let message = format!("Container image {image:?} is not present with pull policy of Never");
                 self.note("Warning", "ErrImageNeverPull", message.clone(), name);
-                return Err(("ErrImageNeverPull", message));
+                return Err(NotStarted::Failed(Reason::ImageNeverPull, message));
             }
-            ("Never" | "IfNotPresent", true) if !self.pulls.contains_key(image) => {
+            ("Never" | "IfNotPresent", true) if !self.images.pulls.contains_key(image) => {
                 let message = format!("Container image {image:?} already present on machine");
                 self.note("Normal", "Pulled", message, name);
                 return Ok(());
             }
             _ => {}
         }
-        let (since, pulled) = match self.pulls.remove(image) {
+        let (since, pulled) = match self.images.pulls.remove(image) {
             Some(Pull { since, result: Some(result) }) => (since, result),
             Some(under_way) => {
-                self.pulls.insert(image.into(), under_way);
-                return Err((PULLING, String::new()));
+                self.images.pulls.insert(image.into(), under_way);
+                return Err(NotStarted::Waiting(Wait::ImagePull));
             }
             None => {
                 self.note("Normal", "Pulling", format!("Pulling image {image:?}"), name);
                 self.pull(image);
-                return Err((PULLING, String::new()));
+                return Err(NotStarted::Waiting(Wait::ImagePull));
             }
         };
         let took = self.shared.now().since_ms(since);
@@ -144,7 +157,7 @@ impl Task<'_> {
             }
             Err(error) => {
                 self.note("Warning", "Failed", format!("Failed to pull image {image:?}: {error}"), name);
-                Err(("ErrImagePull", error))
+                Err(NotStarted::Failed(Reason::ImagePull, error))
             }
         }
     }

@@ -2,23 +2,175 @@
 
 use crate::assigned::paths::log_dir;
 use crate::assigned::sources::{Missing, Sources};
-use crate::pod::{Refused, Task};
+use crate::pod::{NotStarted, Reason, Task, Wait, fence};
 use crate::volumes::Place;
-use crate::{network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims};
+use crate::{
+    Assignment, network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims,
+};
 use objects::features::Feature;
 use objects::resources::Limits;
-use objects::views::{Container, Pod};
+use objects::views::{Container, Pod, Volume};
 use objects::{Value, ValueExt};
-use podlife::World;
+use podlife::{Sandbox, State, World};
 use runtime::cgroup_tree::Settings;
-use runtime::{Mount, SandboxSpec};
+use runtime::{ContainerSpec, Mount, SandboxSpec};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The host IDs of user namespaces. Neither /etc/subuid nor systemd uses this range by default.
 const HOST_IDS: std::ops::Range<u32> = 0x7000_0000..0x7ffe_0000;
 
+/// One attempt at a container, while its steps prepare it.
+struct Start<'w> {
+    container: Value,
+    attempt: u32,
+    sandbox: &'w Sandbox,
+    /// Separated by commas.
+    host_ips: String,
+    pod_ips: String,
+    allocatable: Value,
+}
+
+/// What the step `mount_volumes` provides.
+struct Volumes {
+    mounts: Vec<Mount>,
+    block_devices: Vec<runtime::Device>,
+}
+
+impl Start<'_> {
+    fn sources<'a>(&'a self, assignment: &'a Assignment) -> Sources<'a> {
+        Sources { assignment, host_ip: &self.host_ips, pod_ip: &self.pod_ips, allocatable: &self.allocatable }
+    }
+}
+
 impl Task<'_> {
+    /// Starts an attempt at a container. After a wait, the steps run again from the first.
+    pub(super) async fn start(&mut self, name: &str, attempt: u32, world: &World) -> Result<(), NotStarted> {
+        let lost = || NotStarted::Failed(Reason::Run, "the pod sandbox no longer exists".into());
+        let sandbox = world.sandbox.as_ref().ok_or_else(lost)?;
+        let mut start = Start {
+            container: self.container(name),
+            attempt,
+            sandbox,
+            host_ips: self.shared.node.addresses().join(","),
+            pod_ips: sandbox.ips.join(","),
+            allocatable: node::allocatable(&self.shared.options.node),
+        };
+        self.check_node().await.map_err(NotStarted::config)?;
+        let env = self.resolve_environment(&mut start).map_err(NotStarted::config)?;
+        let volumes = self.mount_volumes(&start).await?;
+        let mut spec = self.container_spec(&start, env, world).map_err(NotStarted::config)?;
+        self.get_images(Container::of(&start.container)).await?;
+        self.set_user(&start.container, &mut spec).await?;
+        self.add_volumes_and_devices(&start, volumes, &mut spec).await.map_err(NotStarted::config)?;
+        self.run_container(&start, &spec).await
+    }
+
+    /// An ephemeral container can need a feature that its pod did not. No container runs before its NetworkPolicies apply.
+    async fn check_node(&self) -> Result<(), String> {
+        self.check_features(self.handler().unwrap_or(""))?;
+        self.shared.network.isolate(Pod::of(&self.assignment.pod).namespace()).await
+    }
+
+    /// Also expands the variables in the container's subpaths.
+    fn resolve_environment(&self, start: &mut Start) -> Result<Vec<(String, String)>, Missing> {
+        let pod = Pod::of(&self.assignment.pod);
+        let has_links = pod.spec().enable_service_links().unwrap_or(true);
+        let services =
+            netplan::environment::variables(&self.shared.network.feed.lock().cluster, pod.namespace(), has_links);
+        let env = environment::variables_after(services, &start.sources(&self.assignment), &start.container)?;
+        environment::expand_sub_paths(&mut start.container, &env)?;
+        Ok(env)
+    }
+
+    async fn mount_volumes(&self, start: &Start<'_>) -> Result<Volumes, NotStarted> {
+        let (sources, dir, options) = (start.sources(&self.assignment), self.volumes(), &self.shared.options);
+        let is_published = crate::tasks::blocking(|| volumes::drivers::link(&self.shared.volumes, &sources, &dir));
+        if !is_published.map_err(NotStarted::config)? {
+            return Err(NotStarted::Waiting(Wait::CsiVolume));
+        }
+        if options.can_mount && claims::is_any_pending(&sources) {
+            return Err(NotStarted::Waiting(Wait::Claim));
+        }
+        let block_devices =
+            claims::devices(&sources, Container::of(&start.container), &dir).map_err(NotStarted::config)?;
+        if options.can_mount
+            && let Err(why) = claims::attach(&sources, &dir, &options.dir, &self.shared.events).await
+        {
+            self.note("Warning", "FailedMount", why.clone(), "");
+            return Err(NotStarted::config(why));
+        }
+        let pod = Pod::of(&self.assignment.pod);
+        let logs = runtime::host_logs::Pod { namespace: pod.namespace(), name: pod.name(), uid: &self.uid };
+        crate::logs::host::prepare(&self.shared.logs, logs);
+        let mounts = crate::tasks::blocking(|| self.mounts_or_offer(&sources, &start.container, start.attempt));
+        let mounts = mounts.map_err(NotStarted::config)?.ok_or(NotStarted::Waiting(Wait::VolumeCopy))?;
+        Ok(Volumes { mounts, block_devices })
+    }
+
+    fn container_spec(
+        &self,
+        start: &Start,
+        env: Vec<(String, String)>,
+        world: &World,
+    ) -> Result<ContainerSpec, String> {
+        let (options, container) = (&self.shared.options, Container::of(&start.container));
+        let host = specs::Host {
+            seccomp_profiles: &options.dir.join("seccomp"),
+            memory_bytes: options.node.machine.memory_bytes,
+        };
+        let mut spec = specs::container(&self.assignment.pod, container, start.attempt, env, &host)?;
+        let target = world.latest(start.container.text("targetContainerName"));
+        let running = target.filter(|target| matches!(target.state, State::Running { .. }));
+        spec.process_namespace_of = running.map(|target| target.id.clone());
+        Ok(spec)
+    }
+
+    /// Gets the images of the pod's image volumes, those that fill its volumes, and the container's own.
+    async fn get_images(&mut self, container: Container<'_>) -> Result<(), NotStarted> {
+        for volume in Pod::of(&self.assignment.pod).spec().volumes().to_vec() {
+            let (name, image) = (Volume::of(&volume).name(), Volume::of(&volume).image());
+            if image.is_set() && !self.images.volumes.contains(name) {
+                self.image(container.name(), image.reference(), image.pull_policy()).await?;
+                self.images.volumes.insert(name.into());
+            }
+        }
+        for image in super::image_contents::file_images(&self.assignment.pod).map_err(NotStarted::config)?.values() {
+            self.image(container.name(), image, "IfNotPresent").await?;
+        }
+        self.image(container.name(), container.image(), container.image_pull_policy()).await
+    }
+
+    async fn add_volumes_and_devices(
+        &mut self,
+        start: &Start<'_>,
+        volumes: Volumes,
+        spec: &mut ContainerSpec,
+    ) -> Result<(), String> {
+        let container = Container::of(&start.container);
+        spec.mounts = volumes.mounts;
+        self.add_image_contents(&start.sources(&self.assignment), container, spec).await?;
+        spec.devices.extend(volumes.block_devices);
+        spec.keeps_projects = volumes::drivers::has_project_quota(&self.shared.volumes, &self.uid)?;
+        for grant in self.devices(container).await? {
+            node::devices::add_to(spec, grant);
+        }
+        Ok(())
+    }
+
+    async fn run_container(&self, start: &Start<'_>, spec: &ContainerSpec) -> Result<(), NotStarted> {
+        let pod = self.sandbox_spec(start.sandbox.attempt).map_err(NotStarted::config)?;
+        // The earlier steps can have taken longer than the lease.
+        if !fence::may_start(&self.shared.fence, &self.assignment) {
+            return Err(NotStarted::config("the pod's lease has expired".into()));
+        }
+        let started = self.shared.options.runtime.start_container(&start.sandbox.id, &pod, spec).await;
+        started.map_err(|error| NotStarted::Failed(Reason::Run, error.to_string()))?;
+        self.note("Normal", "Created", "Container created".into(), &spec.name);
+        self.note("Normal", "Started", "Container started".into(), &spec.name);
+        Ok(())
+    }
+
     /// The handler of the pod's RuntimeClass, or the default one. `None` if the class does not exist.
     fn handler(&self) -> Option<&str> {
         if self.assignment.pod.text("spec.runtimeClassName").is_empty() {
@@ -78,22 +230,6 @@ impl Task<'_> {
                 self.dns(),
             )?
         })
-    }
-
-    /// Gets the images of the pod's image volumes.
-    async fn volume_images(&mut self, container: &str) -> Result<(), Refused> {
-        let volumes = self.assignment.pod.items("spec.volumes").iter().filter(|volume| !volume.at("image").is_null());
-        for volume in volumes.cloned().collect::<Vec<_>>() {
-            if !self.image_volumes.contains(volume.text("name")) {
-                self.image(container, volume.text("image.reference"), volume.text("image.pullPolicy")).await?;
-                self.image_volumes.insert(volume.text("name").into());
-            }
-        }
-        let files = super::image_contents::file_images(&self.assignment.pod);
-        for image in files.map_err(|why| ("CreateContainerConfigError", why))?.values() {
-            self.image(container, image, "IfNotPresent").await?;
-        }
-        Ok(())
     }
 
     fn dns(&self) -> runtime::Dns {
@@ -169,12 +305,11 @@ impl Task<'_> {
     }
 
     /// Completes the user from the image, which is present.
-    async fn set_user(&self, container: &Value, spec: &mut runtime::ContainerSpec) -> Result<(), Refused> {
-        let config = |message: String| ("CreateContainerConfigError", message);
-        super::image_contents::set_user(&self.assignment.pod, container, spec).map_err(config)?;
+    async fn set_user(&self, container: &Value, spec: &mut ContainerSpec) -> Result<(), NotStarted> {
+        super::image_contents::set_user(&self.assignment.pod, container, spec).map_err(NotStarted::config)?;
         if environment::must_not_be_root(&self.assignment.pod, container) && spec.run_as_user.is_none() {
             let user = self.inspect(&spec.image).await?.unwrap_or_default().user;
-            environment::check_not_root(&user).map_err(config)?;
+            environment::check_not_root(&user).map_err(NotStarted::config)?;
         }
         // containerd rejects a group without a user.
         if spec.run_as_group.is_some() && spec.run_as_user.is_none() {
@@ -184,78 +319,6 @@ impl Task<'_> {
                 Err(_) => spec.run_as_username = user,
             }
         }
-        Ok(())
-    }
-
-    /// Starts an attempt at a container, once its image is here.
-    pub(crate) async fn start(&mut self, name: &str, attempt: u32, world: &World) -> Result<(), Refused> {
-        let runtime = self.shared.options.runtime.clone();
-        let mut container = self.container(name);
-        let image = container.text("image").to_string();
-        let sandbox =
-            world.sandbox.as_ref().ok_or(("RunContainerError", "the pod sandbox no longer exists".to_string()))?;
-        let ip = sandbox.ips.join(",");
-        let node = &self.shared.options.node;
-        let (address, allocatable) = (self.shared.node.addresses().join(","), node::allocatable(node));
-        let config = |message: String| ("CreateContainerConfigError", message);
-        // An ephemeral container can need a feature that its pod did not.
-        self.check_features(self.handler().unwrap_or("")).map_err(config)?;
-        let sources =
-            Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
-        let (namespace, links) =
-            (self.assignment.pod.text("metadata.namespace"), self.assignment.pod.at("spec.enableServiceLinks"));
-        self.shared.network.isolate(namespace).await.map_err(config)?;
-        let services =
-            netplan::environment::variables(&self.shared.network.feed.lock().cluster, namespace, links != false);
-        let env = environment::variables_after(services, &sources, &container).map_err(config)?;
-        environment::expand_sub_paths(&mut container, &env).map_err(config)?;
-        if !crate::tasks::blocking(|| volumes::drivers::link(&self.shared.volumes, &sources, &self.volumes()))
-            .map_err(config)?
-        {
-            return Err((crate::images::PULLING, String::new()));
-        }
-        if self.shared.options.can_mount && claims::is_any_pending(&sources) {
-            return Err((crate::images::PULLING, String::new()));
-        }
-        let block_devices = claims::devices(&sources, Container::of(&container), &self.volumes()).map_err(config)?;
-        if self.shared.options.can_mount {
-            let attached =
-                claims::attach(&sources, &self.volumes(), &self.shared.options.dir, &self.shared.events).await;
-            attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
-        }
-        let pod_name = self.assignment.pod.text("metadata.name");
-        crate::logs::host::prepare(
-            &self.shared.logs,
-            runtime::host_logs::Pod { namespace, name: pod_name, uid: &self.uid },
-        );
-        let mounts = crate::tasks::blocking(|| self.mounts_or_offer(&sources, &container, attempt)).map_err(config)?;
-        let Some(mounts) = mounts else { return Err((crate::images::PULLING, String::new())) };
-        let profiles = self.shared.options.dir.join("seccomp");
-        let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
-        let mut spec =
-            specs::container(&self.assignment.pod, Container::of(&container), attempt, env, &host).map_err(config)?;
-        self.volume_images(name).await?;
-        self.image(name, &image, container.text("imagePullPolicy")).await?;
-        self.set_user(&container, &mut spec).await?;
-        let target = world.latest(container.text("targetContainerName"));
-        let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
-        (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
-        let sources =
-            Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
-        self.add_image_contents(&sources, Container::of(&container), &mut spec).await.map_err(config)?;
-        spec.devices.extend(block_devices);
-        spec.keeps_projects = volumes::drivers::has_project_quota(&self.shared.volumes, &self.uid).map_err(config)?;
-        for grant in self.devices(Container::of(&container)).await.map_err(config)? {
-            crate::node::devices::add_to(&mut spec, grant);
-        }
-        let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
-        if !crate::pod::fence::may_start(&self.shared.fence, &self.assignment) {
-            return Err(config("the pod's lease has expired".into()));
-        }
-        let started = runtime.start_container(&sandbox.id, &pod, &spec).await;
-        started.map_err(|error| ("RunContainerError", error.to_string()))?;
-        self.note("Normal", "Created", "Container created".into(), name);
-        self.note("Normal", "Started", "Container started".into(), name);
         Ok(())
     }
 }

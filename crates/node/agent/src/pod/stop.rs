@@ -1,6 +1,6 @@
 //! Stopping containers: side by side, and beside the pod's life, which goes on meanwhile.
 
-use crate::pod::{AGAIN, Task};
+use crate::pod::{AGAIN, Event, Task};
 use objects::Timestamp;
 use std::time::Duration;
 use tokio::task::AbortHandle;
@@ -26,7 +26,7 @@ impl Task<'_> {
             }
             stop.task.abort();
         }
-        let (runtime, stopped, uid) = (self.shared.options.runtime.clone(), self.stopped.clone(), self.uid.clone());
+        let (runtime, events, uid) = (self.shared.options.runtime.clone(), self.events.clone(), self.uid.clone());
         let (of, grace) = (id.clone(), Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)));
         let task = tokio::spawn(crate::tasks::of_pod(async move {
             let result = runtime.stop_container(&of, grace).await.map_err(|error| error.to_string());
@@ -35,7 +35,7 @@ impl Task<'_> {
                 // The next step asks again: a runtime that is down must not be asked without a pause.
                 tokio::time::sleep(AGAIN).await;
             }
-            drop(stopped.send((of, result)).await);
+            drop(events.send(Event::Stopped { id: of, result }).await);
         }));
         self.stops.insert(id, Stop { until, task: task.abort_handle() });
     }

@@ -1,0 +1,212 @@
+//! Performs the actions that `podlife` selects.
+
+use super::NotStarted;
+use super::{Event, Task, fence, twins};
+use crate::probes::{hook, probe};
+use crate::{logs, network};
+use objects::resources::Limits;
+use objects::views::Pod;
+use podlife::{Action, Answer, Failure, HookKind, ProbeKind, World};
+use std::time::Duration;
+
+/// The key of the sandbox among the failures of containers.
+const SANDBOX: &str = "";
+
+/// What the actions of a step leave to wait for.
+#[derive(Default)]
+pub(super) struct Performed {
+    /// The status can have changed, also if the runtime reports nothing new.
+    pub(super) is_step_due: bool,
+    /// A container may be waiting for a volume.
+    pub(super) is_starting: bool,
+    pub(super) needs_lease: bool,
+    /// An earlier pod with the same name still runs.
+    pub(super) awaits_predecessor: bool,
+}
+
+#[derive(PartialEq)]
+enum Effect {
+    /// The runtime's list of sandboxes and containers can have changed.
+    OnRuntime,
+    OnStatus,
+    /// The work continues beside the task, or waits for something that wakes it.
+    Later,
+}
+
+fn is_start(action: &Action) -> bool {
+    matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. })
+}
+
+impl Task<'_> {
+    pub(super) async fn perform_all(&mut self, actions: Vec<Action>, world: &World) -> Performed {
+        let is_first_start = world.containers.is_empty() && actions.iter().any(is_start);
+        let mut performed = Performed {
+            is_starting: actions.iter().any(|action| matches!(action, Action::StartContainer { .. })),
+            awaits_predecessor: is_first_start && self.awaits_predecessor(),
+            ..Performed::default()
+        };
+        for action in actions {
+            if is_start(&action) && performed.awaits_predecessor {
+                continue;
+            }
+            if is_start(&action) && !fence::may_start(&self.shared.fence, &self.assignment) {
+                performed.needs_lease = true;
+                continue;
+            }
+            let effect = self.perform(action, world).await;
+            performed.is_step_due |= effect != Effect::Later;
+            if effect == Effect::OnRuntime {
+                // With the earlier list, a new sandbox would be started again, or be left behind when the pod is removed.
+                self.shared.refreshed().await;
+            }
+        }
+        performed
+    }
+
+    fn awaits_predecessor(&mut self) -> bool {
+        let Some(why) = twins::awaited(self.shared, &self.assignment) else { return false };
+        if self.reports.predecessor.as_ref() != Some(&why) {
+            self.note("Warning", "WaitingForPredecessor", why.clone(), "");
+            self.reports.predecessor = Some(why);
+        }
+        true
+    }
+
+    async fn perform(&mut self, action: Action, world: &World) -> Effect {
+        let runtime = self.shared.options.runtime.clone();
+        match action {
+            Action::StartSandbox { attempt } => self.start_sandbox(attempt).await,
+            Action::RemoveSandbox { id } => self.cleaned("removing a sandbox", runtime.remove_sandbox(&id).await),
+            Action::StopSandbox { id } => self.cleaned("stopping a sandbox", runtime.stop_sandbox(&id).await),
+            Action::StartContainer { name, attempt } => self.start_container(&name, attempt, world).await,
+            Action::RemoveContainer { id } => {
+                let removed = runtime.remove_container(&id).await;
+                if let (Ok(()), Some(gone)) = (&removed, world.containers.iter().find(|container| container.id == id)) {
+                    self.forget_attempt(&gone.name, gone.attempt);
+                }
+                self.cleaned("removing a container", removed)
+            }
+            Action::StopContainer { id, grace_s, .. } => {
+                self.stop(id, grace_s);
+                Effect::Later
+            }
+            Action::Resize { containers } => self.resize(&containers, world).await,
+            Action::Detach => self.detach(world),
+            Action::Probe { container, id, kind } => self.probe(container, id, kind, world),
+            Action::Hook { container, id, kind, within_s } => {
+                self.hook(container, id, (kind, Duration::from_secs(u64::try_from(within_s).unwrap_or(0))), world)
+            }
+        }
+    }
+
+    async fn start_sandbox(&mut self, attempt: u32) -> Effect {
+        let started = match self.prepare_sandbox().and_then(|()| self.sandbox_spec(attempt)) {
+            Ok(spec) => {
+                let pod = runtime::host_logs::Pod { namespace: &spec.namespace, name: &spec.name, uid: &spec.uid };
+                logs::host::prepare(&self.shared.logs, pod);
+                self.shared.options.runtime.start_sandbox(&spec).await.map_err(|error| error.to_string())
+            }
+            Err(why) => Err(why),
+        };
+        match started {
+            Ok(_) => drop(self.memory.failures.remove(SANDBOX)),
+            Err(why) => {
+                self.note("Warning", "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"), "");
+                self.record_failure(SANDBOX, "SandboxError", why);
+            }
+        }
+        Effect::OnRuntime
+    }
+
+    async fn start_container(&mut self, name: &str, attempt: u32, world: &World) -> Effect {
+        match self.start(name, attempt, world).await {
+            Ok(()) => drop(self.memory.failures.remove(name)),
+            Err(NotStarted::Waiting(wait)) => {
+                tracing::debug!(pod = %self.uid, container = name, ?wait, "a container waits to start");
+                return Effect::Later;
+            }
+            Err(NotStarted::Failed(reason, message)) => {
+                self.note("Warning", "Failed", format!("Error: {message}"), name);
+                self.record_failure(name, reason.as_str(), message);
+            }
+        }
+        Effect::OnRuntime
+    }
+
+    fn record_failure(&mut self, container: &str, reason: &str, message: String) {
+        let n_failures = self.memory.failures.get(container).map_or(0, |failure| failure.n_failures) + 1;
+        let failure = Failure { reason: reason.into(), message, n_failures, at: self.shared.now() };
+        self.memory.failures.insert(container.into(), failure);
+    }
+
+    async fn resize(&mut self, names: &[String], world: &World) -> Effect {
+        let pod = &self.assignment.pod;
+        let limits =
+            |name: &String| Some((world.latest(name)?.id.clone(), Limits::of_container(pod, &self.container(name))));
+        let containers: Vec<_> = names.iter().filter_map(limits).collect();
+        let result = self.shared.options.runtime.resize(&self.uid, self.cgroup(), &containers).await;
+        let result = result.map_err(|error| error.to_string());
+        if let Some(note) = podlife::resize::resized((pod, world), names, result, &mut self.memory, self.shared.now()) {
+            self.tell(&note);
+        }
+        Effect::OnStatus
+    }
+
+    fn detach(&mut self, world: &World) -> Effect {
+        let (shared, namespace) = (self.shared.clone(), Pod::of(&self.assignment.pod).namespace().to_string());
+        let addresses: Vec<_> =
+            world.sandbox.iter().flat_map(|sandbox| &sandbox.ips).filter_map(|ip| ip.parse().ok()).collect();
+        self.n_detachments += 1;
+        let (wait, limit) = (self.n_detachments, Duration::from_millis(podlife::DETACH_MAX_MS as u64));
+        self.spawn(async move {
+            drop(tokio::time::timeout(limit, network::detach::wait(&shared.network, &namespace, &addresses)).await);
+            Event::Detached(wait)
+        });
+        Effect::Later
+    }
+
+    fn probe(&mut self, container: String, id: String, kind: ProbeKind, world: &World) -> Effect {
+        let (shared, spec, ip, uid) =
+            (self.shared.clone(), self.container(&container), self.ip(world), self.uid.clone());
+        self.spawn(async move {
+            // A pod cannot respond while it is paused for a copy of its volume.
+            let is_paused = || shared.volumes.paused.contains(&uid);
+            let mut answer = Answer::Unasked;
+            if !is_paused() {
+                answer = probe::ask(&*shared.options.runtime, &spec, &id, kind, &ip).await;
+            }
+            if is_paused() {
+                answer = Answer::Unasked;
+            }
+            if shared.options.measures {
+                shared.monitor.probe_counts.add(&uid, &container, kind, &answer);
+            }
+            Event::Probed { container, id, kind, answer }
+        });
+        Effect::Later
+    }
+
+    fn hook(&mut self, container: String, id: String, (kind, within): (HookKind, Duration), world: &World) -> Effect {
+        let (runtime, spec, ip) = (self.shared.options.runtime.clone(), self.container(&container), self.ip(world));
+        self.spawn(async move {
+            let result = hook::carry_out(&*runtime, &spec, &id, (kind, within), &ip).await;
+            Event::Hooked { container, id, kind, result }
+        });
+        Effect::Later
+    }
+
+    /// The pod's address, or the node's if the pod has none of its own.
+    fn ip(&self, world: &World) -> String {
+        let own = world.sandbox.as_ref().and_then(|sandbox| sandbox.ips.first().cloned());
+        own.unwrap_or_else(|| self.shared.node.address())
+    }
+
+    /// The next step repeats a clean-up that failed, because it still sees what is left.
+    fn cleaned(&mut self, what: &'static str, result: Result<(), runtime::Error>) -> Effect {
+        if let Err(error) = &result {
+            tracing::warn!(pod = %self.uid, %error, "{what} failed");
+        }
+        self.report_lasting(what, result.map_err(|error| error.to_string()));
+        Effect::OnRuntime
+    }
+}
