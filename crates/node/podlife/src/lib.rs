@@ -116,8 +116,8 @@ pub struct Memory {
     /// Containers that are being let go of, by id: until when they have time.
     ending: BTreeMap<String, Timestamp>,
     /// Containers that were stopped because of a failure, by ID, and since when. An exit code of 0 does not mean that
-    /// their work is done.
-    interrupted: BTreeMap<String, Timestamp>,
+    /// their work is done. The caller stores this, for `Memory::resumed`.
+    pub interrupted: BTreeMap<String, Timestamp>,
     started: Option<Timestamp>,
     /// When the grace of a pod that is deleted is over.
     leaves: Option<Timestamp>,
@@ -139,6 +139,12 @@ pub struct Memory {
     pub support: Support,
     pub resize_pending: Option<resize::Pending>,
     sizes: resize::Sizes,
+}
+
+impl Memory {
+    pub fn resumed(interrupted: BTreeMap<String, Timestamp>) -> Memory {
+        Memory { interrupted, ..Memory::default() }
+    }
 }
 
 /// What the container runtime can do for a pod.

@@ -86,6 +86,11 @@ pub(crate) fn resume(pod: &Value, world: &World, memory: &mut Memory) {
                 memory.probes.entry((observed.id.clone(), kind)).or_default().passed = Some(true);
             }
         }
+        if memory.interrupted.contains_key(&observed.id) {
+            let has_started = memory.probes.contains_key(&(observed.id.clone(), ProbeKind::Startup));
+            let kind = if has_started { ProbeKind::Liveness } else { ProbeKind::Startup };
+            memory.probes.entry((observed.id.clone(), kind)).or_default().passed = Some(false);
+        }
     }
 }
 

@@ -181,7 +181,7 @@ impl Life {
 
     /// The worker's process starts anew: what it had in mind is gone, what runs is not.
     fn worker_restarts(&mut self) -> &mut Life {
-        self.memory = Memory::default();
+        self.memory = Memory::resumed(self.memory.interrupted.clone());
         self
     }
 

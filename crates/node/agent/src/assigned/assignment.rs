@@ -3,6 +3,7 @@
 use objects::Value;
 use objects::views::{Object, Pod};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What a pod is to be, and what it refers to. Kept on disk under these names.
@@ -27,6 +28,9 @@ pub(crate) struct Assignment {
     pub(crate) resize_pending: Option<podlife::resize::Pending>,
     #[serde(skip_serializing_if = "Allocations::is_empty")]
     pub(crate) allocations: Allocations,
+    /// The containers that this worker stops because of a failure, by ID, and since when.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) interrupted: BTreeMap<String, objects::Timestamp>,
 }
 
 /// A version of a ConfigMap or Secret. All pods that refer to it have one copy, in memory and on disk.

@@ -64,6 +64,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
             assignment.stopped = known.stopped;
             assignment.evicted = known.evicted.clone();
             assignment.allocations = known.allocations.clone();
+            assignment.interrupted = known.interrupted.clone();
             let is_news = *known != assignment;
             if is_news {
                 *known = assignment;

@@ -138,7 +138,7 @@ impl<'a> Task<'a> {
         Task {
             shared,
             uid: assignment.uid(),
-            memory: Memory::default(),
+            memory: Memory::resumed(assignment.interrupted.clone()),
             events,
             background: JoinSet::new(),
             n_detachments: 0,
@@ -164,6 +164,7 @@ impl<'a> Task<'a> {
         if is_broken && PodStatus::of(&step.status).reason() == "Evicted" {
             PodStatus::edit(&mut step.status).reason().set(broken::REASON);
         }
+        self.remember_interruptions();
         self.report(&step);
         // The next step reads this status, so that conditions keep their times and a final phase stays.
         Pod::edit(&mut self.assignment.pod).status().set(step.status.clone());

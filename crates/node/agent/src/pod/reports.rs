@@ -78,6 +78,14 @@ impl Task<'_> {
         self.reports.last = Some(report);
     }
 
+    /// Otherwise the next worker process would take an exit code of 0 for a success.
+    pub(super) fn remember_interruptions(&mut self) {
+        if self.assignment.interrupted != self.memory.interrupted {
+            self.assignment.interrupted = self.memory.interrupted.clone();
+            self.remember(|assignment| assignment.interrupted = self.memory.interrupted.clone());
+        }
+    }
+
     /// Changes the stored assignment, from which the next worker process continues. It does not wake this task.
     fn remember(&self, change: impl FnOnce(&mut Assignment)) {
         if let Some(sender) = self.shared.pods.lock().get(&self.uid) {

@@ -276,3 +276,21 @@ fn a_probe_that_fails_because_its_container_has_completed_restarts_nothing() {
     assert!(matches!(stop.actions[..], [Action::StopContainer { .. }]));
     assert_eq!(life.settle().pod.text("status.phase"), "Succeeded");
 }
+
+#[test]
+fn a_container_that_a_probe_stops_is_restarted_also_if_the_worker_restarts_meanwhile() {
+    let mut spec = probed("livenessProbe", json!({"exec": {"command": ["x"]}, "failureThreshold": 1}));
+    spec["restartPolicy"] = "OnFailure".into();
+    spec["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 9}}});
+    for exits_unseen in [false, true] {
+        let mut life = Life { stop_code: 0, ..Life::new(spec.clone()) };
+        life.settle().answer(ProbeKind::Liveness, false).settle().worker_restarts();
+        if exits_unseen {
+            life.exit("c", 0);
+        } else {
+            life.settle().hooked("c", HookKind::PreStop, Ok(()));
+        }
+        life.settle();
+        assert!(life.trace.contains("start c1"), "{}", life.trace);
+    }
+}
