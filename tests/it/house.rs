@@ -1,5 +1,7 @@
 //! The house itself: which room may lean on which.
 
+mod long_functions;
+mod sources;
 mod string_paths;
 
 use expect_test::expect_file;
