@@ -265,7 +265,7 @@
   - 'code: 422 != 20[01] \(.*status\.(conditions|availableReplicas|(ready|current|updated)Replicas|hostIPs|allocatedResourceStatuses|acceptedNames|\w+Error\.message)\b'
   - |
     code: 422 != 20[01] \(.*[ .\[](shareProcessNamespace|dnsConfig\.searches|volumeDevices|os\.name|hostnameOverride|runtimeClassName|divisor
-    |nodePublishSecretRef\.name|projected\S*: Invalid value: \S+ conflicting|localhostProfile|volumeClaimTemplate\.metadata|matchFields
+    |csi\.name|nodePublishSecretRef\.name|projected\S*: Invalid value: \S+ conflicting|localhostProfile|volumeClaimTemplate\.metadata|matchFields
     |managedBy|completions: Required|parallelism: Invalid value: \d{6,}|scaleTargetRef\.apiVersion|metric\.name|volumeAttributesClassName
     |dataSource(Ref)?|allowedTopologies|matchLabelExpressions|nodeAllocatableUpdatePeriodSeconds|topologyKeys|hints\.for(Nodes|Zones)
     |data\[ssh-privatekey)\b
