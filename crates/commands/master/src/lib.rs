@@ -8,6 +8,7 @@ mod authority_service;
 pub mod backup;
 mod cluster_service;
 mod credentials;
+mod faces;
 mod fitness;
 pub mod images;
 mod joining_id;
@@ -24,6 +25,7 @@ mod serve;
 mod services;
 mod storage;
 mod threads;
+mod upkeep;
 mod vip;
 
 pub use serve::{Controllers, run};

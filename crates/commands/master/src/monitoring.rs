@@ -1,6 +1,7 @@
 //! A master's monitoring tasks: sharing usage reports and exporting traces.
 
 use crate::peer_masters::PeerMasters;
+use crate::upkeep::{self, supervise};
 use dispatch::Hub;
 use front::Front;
 use metering::Point;
@@ -10,7 +11,6 @@ use objects::{Value, ValueExt, registry};
 use std::sync::Arc;
 use std::time::Duration;
 use telemetry::trace;
-use upkeep::supervise;
 
 const SHARE_EVERY: Duration = Duration::from_secs(2);
 const EXPORT_EVERY: Duration = Duration::from_secs(1);

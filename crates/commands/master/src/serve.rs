@@ -3,6 +3,7 @@
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
 use crate::credentials;
+use crate::faces::{faces, guard};
 use crate::peer_masters::PeerMasters;
 use crate::recover;
 use crate::scrub;
@@ -13,7 +14,6 @@ use authz::Role;
 use cli_support::{allow_open_files, service, stop_signal};
 use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Hub, RelayService};
-use faces::{faces, guard};
 use front::Front;
 use front::listen::{self, Ends, Intake};
 use member::config::{Join, MasterConfig};
@@ -561,7 +561,7 @@ fn begin_work(
     match controllers {
         Controllers::Run => {
             let _entered = threads.control.enter();
-            upkeep::start(front, hub);
+            crate::upkeep::start(front, hub);
             tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
         }
         Controllers::Paused => tracing::warn!("the scheduler and the controllers are paused by --pause-controllers"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod revoke;
 pub(crate) mod rotate;
+mod rotation_steps;
 pub(crate) mod tokens;
 
 use ::trust::{NAME, NAMESPACE, SINCE, Trust};

@@ -3,11 +3,11 @@
 //! The phase is stored in the cluster, so the command continues wherever it was interrupted. It moves to the next step
 //! only after every master and worker has reached the current one.
 
+use super::rotation_steps::{self, Worker};
 use ::trust::{Ca, Rotation, Trust};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ca_rotation::Worker;
 use cli_support::connection::{self, Where};
 use client::{Access, Identity};
 use objects::registry;
@@ -147,7 +147,7 @@ impl Args {
     /// Lists the pods that can have read the bundle without the new CA, and gives them time to read it again.
     fn wait_for_pods(&self, access: &Access) -> Result<()> {
         let pods = crate::user::list(access, registry::must(registry::POD), "", "")?;
-        let names = ca_rotation::pods_before(&pods, cli_support::now());
+        let names = rotation_steps::pods_before(&pods, cli_support::now());
         if names.is_empty() {
             return Ok(());
         }
@@ -169,7 +169,7 @@ impl Args {
         if !old.is_empty() {
             bail!("these workers cannot follow a rotation: {}; upgrade them, or pass --skip-worker", old.join(", "));
         }
-        super::update(access, |stored| Ok(ca_rotation::start(stored, trust.extras.step)?))
+        super::update(access, |stored| Ok(rotation_steps::start(stored, trust.extras.step)?))
     }
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
             println!("Paused: {what}. Both CAs are trusted. Run `balsa ca rotate` to continue.");
             return Ok(());
         }
-        super::update(&kubeconfig.access, |stored| Ok(ca_rotation::advance(stored, step, cli_support::now())?))?;
+        super::update(&kubeconfig.access, |stored| Ok(rotation_steps::advance(stored, step, cli_support::now())?))?;
     }
     let trust = super::read(&kubeconfig.access)?;
     let access = &Access { ca: trust.bundle(), ..kubeconfig.access.clone() };

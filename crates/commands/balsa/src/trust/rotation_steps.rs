@@ -3,25 +3,25 @@
 //! The caller does the I/O. A change names the step that the caller has verified, and does nothing at any other step,
 //! so an interrupted or concurrent rotation skips no phase. See docs/internals/trust.md.
 
+use ::trust::{Ca, Trust};
 use authz::Role;
 use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
 use objects::views::{ContainerStatus, Node, Pod, Volume};
 use objects::{Timestamp, Value, ValueExt};
 use pki::{Authority, Credential, join_tokens};
-use trust::{Ca, Trust};
 
 /// A worker that must follow the rotation.
-pub struct Worker {
-    pub name: String,
+pub(super) struct Worker {
+    pub(super) name: String,
     /// Older workers cannot replace their CA.
-    pub can_follow: bool,
+    pub(super) can_follow: bool,
     /// The step that its certificate and CAs are at.
-    pub step: u64,
+    pub(super) step: u64,
 }
 
 impl Worker {
     /// `None` for a Node without a worker, and for a hollow worker, which gets a new certificate when it is restarted.
-    pub fn of(node: &Value) -> Option<Worker> {
+    pub(super) fn of(node: &Value) -> Option<Worker> {
         if node.annotation(node::BOOT_ID).is_none() || node::has_capability(node, CAPABILITY_DETACHED) {
             return None;
         }
@@ -34,7 +34,7 @@ impl Worker {
 }
 
 /// Adds a new CA to the trusted ones, if the cluster is still at `step`.
-pub fn start(trust: &mut Trust, step: u64) -> Result<(), pki::Error> {
+pub(super) fn start(trust: &mut Trust, step: u64) -> Result<(), pki::Error> {
     if trust.extras.step != step {
         return Ok(());
     }
@@ -46,7 +46,7 @@ pub fn start(trust: &mut Trust, step: u64) -> Result<(), pki::Error> {
 }
 
 /// Moves to the next phase, if the cluster is still at `step`.
-pub fn advance(trust: &mut Trust, step: u64, now: Timestamp) -> Result<(), pki::Error> {
+pub(super) fn advance(trust: &mut Trust, step: u64, now: Timestamp) -> Result<(), pki::Error> {
     if trust.extras.step != step {
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub fn advance(trust: &mut Trust, step: u64, now: Timestamp) -> Result<(), pki::
 }
 
 /// The running pods that mount the CA, with a container that started before `time`, as `NAMESPACE/NAME`.
-pub fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
+pub(super) fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
     let has_ca = |volume: Volume| {
         let projected = volume.projected().sources().iter().map(|source| source.config_map().name());
         projected.chain([volume.config_map().name()]).any(|name| name == "kube-root-ca.crt")

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
-pub fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
+pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
     let faces = Arc::new(Faces { front: front.clone(), grpc, rest, requests: Handle::current() });
     Router::new()
         .fallback_service(tower::service_fn(move |request| placed(faces.clone(), request).map(Ok::<_, Infallible>)))
@@ -142,7 +142,7 @@ fn meter(front: &Front, request: &mut Request) -> Option<Arc<Mutex<front::protec
 
 /// The role table at the door of every gRPC service. It does not ask what a request says of its
 /// content: whatever reaches a service is guarded.
-pub async fn guard(request: Request, next: Next) -> Response {
+pub(crate) async fn guard(request: Request, next: Next) -> Response {
     match rejection(&request) {
         Some(status) => status.into_http(),
         None => next.run(request).await,

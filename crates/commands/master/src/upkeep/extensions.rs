@@ -1,7 +1,7 @@
 //! The leader's work that needs keys or the network, and so is no controller: issuing credentials, ordering
 //! certificates, and probing the servers of APIServices.
 
-use crate::supervise;
+use super::supervise;
 use anyhow::Result;
 use authn::upkeep;
 use front::Front;

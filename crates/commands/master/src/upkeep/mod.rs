@@ -15,19 +15,19 @@ use stdx::contain::{self, Unit};
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// Starts the tasks that write: credentials, ACME orders and the availability of APIServices.
-pub fn start(front: &Front, hub: &Arc<dispatch::Hub>) {
+pub(crate) fn start(front: &Front, hub: &Arc<dispatch::Hub>) {
     extensions::start(front, hub);
 }
 
 /// Starts the tasks that read metrics for autoscalers.
-pub fn start_metric_readers(front: &Front) {
+pub(crate) fn start_metric_readers(front: &Front) {
     let (querying, adapting) = (front.clone(), front.clone());
     supervise(move || queries::run_queries(querying.clone()));
     supervise(move || adapters::keep(adapting.clone()));
 }
 
 /// Spawns a background task, and starts it again after a panic.
-pub fn supervise<F: Future<Output = ()> + Send>(start: impl Fn() -> F + Send + 'static) {
+pub(crate) fn supervise<F: Future<Output = ()> + Send>(start: impl Fn() -> F + Send + 'static) {
     tokio::spawn(async move {
         loop {
             let task = start();

@@ -62,7 +62,7 @@ async fn refresh(front: Front, query: String) {
 }
 
 pub(crate) async fn run_queries(front: Front) {
-    crate::polling::repeat(QUERY_EVERY, || needed(&front), |query| refresh(front.clone(), query)).await;
+    super::polling::repeat(QUERY_EVERY, || needed(&front), |query| refresh(front.clone(), query)).await;
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ async fn refresh(front: Front, request: AdapterRequest) {
 }
 
 pub(crate) async fn keep(front: Front) {
-    crate::polling::repeat(READ_EVERY, || needed(&front), |request| refresh(front.clone(), request)).await;
+    super::polling::repeat(READ_EVERY, || needed(&front), |request| refresh(front.clone(), request)).await;
 }
 
 #[cfg(test)]
