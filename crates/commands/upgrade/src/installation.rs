@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use member::files::DataDir;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -41,16 +41,8 @@ pub(crate) struct Installation {
 /// A process that runs the old file keeps it.
 pub(crate) fn replace(path: &Path, content: &[u8], is_executable: bool) -> Result<()> {
     let write = || -> std::io::Result<()> {
-        let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
-        std::fs::create_dir_all(directory)?;
-        let temporary = path.with_added_extension("balsa-new");
-        let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(content)?;
-        file.set_permissions(std::fs::Permissions::from_mode(if is_executable { 0o755 } else { 0o644 }))?;
-        file.sync_all()?;
-        drop(file);
-        std::fs::rename(temporary, path)?;
-        std::fs::File::open(directory)?.sync_all()
+        std::fs::create_dir_all(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
+        host_os::files::replace_durably_with_mode(path, content, if is_executable { 0o755 } else { 0o644 })
     };
     write().with_context(|| format!("writing {}", path.display()))
 }

@@ -228,11 +228,8 @@ fn write_cni(host: &Host, options: &Options) -> std::io::Result<()> {
     if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    // containerd notices a rename only within the directory.
-    let temporary = options.cni_conf.join(".10-balsa.new");
     std::fs::create_dir_all(&options.cni_conf)?;
-    std::fs::write(&temporary, text)?;
-    std::fs::rename(temporary, path)
+    host_os::files::replace(&path, text)
 }
 
 /// Applies every part, also after one has failed, and returns the failures.

@@ -139,15 +139,14 @@ impl Process<'_> {
 
     /// Starts the process, unless it already runs this binary.
     pub async fn start(self) -> io::Result<()> {
-        // This path works even after the binary was replaced on disk.
-        const OWN_BINARY: &str = "/proc/self/exe";
         let file = |path: &str| std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
-        if self.pid().await?.is_some_and(|pid| file(&format!("/proc/{pid}/exe")) == file(OWN_BINARY)) {
+        if self.pid().await?.is_some_and(|pid| file(&format!("/proc/{pid}/exe")) == file(host_os::helpers::OWN_BINARY))
+        {
             return Ok(());
         }
         self.stop().await?;
-        let mut command = tokio::process::Command::new(OWN_BINARY);
-        command.arg0("balsa").arg("tunnel").arg(self.0).stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
+        let mut command = tokio::process::Command::from(host_os::helpers::command("tunnel"));
+        command.arg(self.0).stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
         let mut child = command.spawn()?;
         let listening = async {
             while self.pid().await?.is_none() {

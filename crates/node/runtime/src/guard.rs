@@ -10,9 +10,8 @@ use nix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -82,11 +81,10 @@ impl Guard for ProcessGuard {
             Err(std::fs::TryLockError::WouldBlock) => return Ok(()),
             locked => locked?,
         }
-        // The guard inherits the lock as its standard input. This path works even after the binary was replaced on disk.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("balsa").arg("fence-guard").arg(&self.dir).arg(&self.cgroup_parent);
-        let mut child = command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
-        std::thread::Builder::new().spawn(move || child.wait()).map(drop)
+        // The guard inherits the lock as its standard input.
+        let mut command = host_os::helpers::command("fence-guard");
+        command.arg(&self.dir).arg(&self.cgroup_parent).stdin(lock).stdout(Stdio::null()).stderr(Stdio::null());
+        host_os::helpers::spawn_detached(&mut command)
     }
 
     fn clear(&self, uid: &str) {

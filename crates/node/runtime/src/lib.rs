@@ -8,7 +8,6 @@ pub mod cgroup_tree;
 pub mod containerd;
 pub mod copy;
 pub mod counters;
-pub mod files;
 pub mod guard;
 pub mod host_logs;
 pub mod image;
@@ -24,6 +23,8 @@ mod tests;
 pub mod tree;
 
 pub use process::ProcessRuntime;
+
+pub use host_os::files;
 
 use async_trait::async_trait;
 use cgroup_tree::{Qos, Settings};

@@ -2,14 +2,14 @@
 
 use super::{Outcome, SEND_COUNTS, Update, connect, read_message, write_message};
 use crate::Task;
+use host_os::helpers;
 use netplan::routes::{Origin, Routes};
 use proxy::counts::Count;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -61,11 +61,8 @@ impl Link {
     /// Starts an edge process, which does nothing before its first update.
     pub(crate) fn start(run_dir: &Path) -> io::Result<Link> {
         let (own, other) = std::os::unix::net::UnixStream::pair()?;
-        // This path works even after the binary was replaced on disk.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("balsa").arg("edge").arg(run_dir).stdin(OwnedFd::from(other)).stdout(Stdio::null());
-        let mut child = command.process_group(0).spawn()?;
-        std::thread::Builder::new().spawn(move || child.wait())?;
+        let mut command = helpers::command("edge");
+        helpers::spawn_detached(command.arg(run_dir).stdin(OwnedFd::from(other)).stdout(Stdio::null()))?;
         own.set_nonblocking(true)?;
         Ok(Link::over(UnixStream::from_std(own)?))
     }

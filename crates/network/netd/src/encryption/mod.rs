@@ -11,8 +11,7 @@ use mesh::{DEVICE, Phase, PublicKey};
 use netplan::Cluster;
 use netplan::encryption::{Known, Plan, Rules};
 use netplan::host::{Host, Link};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -57,11 +56,7 @@ impl Report {
 }
 
 fn store(data_dir: &Path, keys: &Keys) -> io::Result<()> {
-    let temporary = data_dir.join(keys::FILE).with_extension("new");
-    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(keys)?)?;
-    file.sync_all()?;
-    std::fs::rename(temporary, data_dir.join(keys::FILE))
+    host_os::files::replace_durably_with_mode(&data_dir.join(keys::FILE), serde_json::to_vec(keys)?, 0o600)
 }
 
 /// A new result of the tunnel process: its findings, or its failure.

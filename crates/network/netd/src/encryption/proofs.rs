@@ -17,7 +17,6 @@ pub(super) fn load(run_dir: &Path) -> Proven {
 }
 
 pub(super) async fn store(run_dir: &Path, proven: &Proven) -> io::Result<()> {
-    let temporary = run_dir.join(FILE).with_extension("new");
-    tokio::fs::write(&temporary, serde_json::to_vec(proven)?).await?;
-    tokio::fs::rename(temporary, run_dir.join(FILE)).await
+    let (path, bytes) = (run_dir.join(FILE), serde_json::to_vec(proven)?);
+    tokio::task::spawn_blocking(move || host_os::files::replace(&path, bytes)).await?
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 /// The running binary, also after an upgrade has replaced its file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
+const OWN_PROGRAM: &str = host_os::helpers::OWN_BINARY;
 
 /// The UIDs of the pods that are paused for a copy.
 #[derive(Default)]

@@ -132,8 +132,8 @@ fn fill(volume: &File, path: &str, restrictions: Restrictions) -> io::Result<Opt
 
 impl Order {
     pub fn spawn(&self) -> io::Result<Child> {
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("balsa").arg(COMMAND).arg(serde_json::to_string(self)?).kill_on_drop(true);
+        let mut command = Command::from(host_os::helpers::command(COMMAND));
+        command.arg(serde_json::to_string(self)?).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
     }
 

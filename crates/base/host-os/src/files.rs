@@ -20,10 +20,26 @@ pub fn replace(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
 
 /// The same, and on the disk before this returns.
 pub fn replace_durably(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
+    write_durably(path, bytes.as_ref(), None)
+}
+
+/// The same with a mode, which the file has before it has any content.
+pub fn replace_durably_with_mode(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    write_durably(path, bytes.as_ref(), Some(mode))
+}
+
+fn write_durably(path: &Path, bytes: &[u8], mode: Option<u32>) -> io::Result<()> {
     let temporary = beside(path);
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes.as_ref())?;
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(mode.unwrap_or(0o666)).open(&temporary)?;
+    // The umask, or a file that an earlier attempt left, can have given it another mode.
+    if let Some(mode) = mode {
+        file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+    }
+    file.write_all(bytes)?;
     file.sync_all()?;
+    // A program cannot be executed while it is open for writing.
+    drop(file);
     std::fs::rename(temporary, path)?;
     match path.parent() {
         Some(dir) => File::open(dir)?.sync_all(),
@@ -63,6 +79,8 @@ mod tests {
         replace(&path, "one").unwrap();
         replace_durably(&path, "more").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "more");
+        replace_durably_with_mode(&path, "a", 0o755).unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o755);
         replace_as(&path, "two", Owned { mode: 0o600, group: None }).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
