@@ -251,7 +251,7 @@ impl Attempt {
                 _ => bail!("the master's response is invalid"),
             },
         };
-        self.turn = Some(self.cancel.unless_cancelled(turns::take(&namespace)).await??);
+        self.turn = Some(self.cancel.unless_cancelled(turns::take(&namespace)).await?);
         Ok(())
     }
 
