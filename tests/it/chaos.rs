@@ -352,11 +352,8 @@ fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
     run.args(["chaos", "run"]).arg(shipped("leader-kill.yaml")).arg("--report").arg(&report).env("TMPDIR", temp.path());
     let mut running = run.spawn().unwrap();
     let made = || std::fs::read_dir(temp.path()).unwrap().flatten().map(|entry| entry.path()).next();
-    let started = Instant::now();
-    while !made().is_some_and(|made| made.join("topology.json").exists()) {
-        assert!(started.elapsed() < Duration::from_secs(20), "no cluster is made");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let is_made = || made().is_some_and(|made| made.join("topology.json").exists());
+    assert!(testkit::holds_within(Duration::from_secs(20), Duration::from_millis(20), is_made), "no cluster is made");
     interrupt(&running);
     assert_eq!(running.wait().unwrap().code(), Some(2));
     assert!(made().is_none() && !report.exists(), "the cluster that had begun to be made is gone");

@@ -1,12 +1,11 @@
 //! A development cluster in a folder of its own, removed when the test ends, however it ends.
 
 use serde_json::Value;
-use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
@@ -21,6 +20,7 @@ pub(crate) use testkit::{binary, wanted};
 /// The image of the tests' pods: a shell and its tools, made here. With the process runtime a name is
 /// all an image is.
 pub(crate) const IMAGE: &str = "registry.local/busybox:1";
+const PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
     pub(crate) fn up() -> Cluster {
@@ -55,14 +55,8 @@ impl Cluster {
         // Two concurrent `dev up` commands could choose the same free subnet.
         static STARTING: Mutex<()> = Mutex::new(());
         let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-        let up = Command::new(program)
-            .envs(environment)
-            .args(["dev", "up"])
-            .args(flags)
-            .arg("--dir")
-            .arg(&cluster.dir)
-            .output()
-            .unwrap();
+        let mut up = testkit::balsa(program, &cluster.dir, &[&["dev", "up"], flags].concat());
+        let up = up.envs(environment).output().unwrap();
         assert!(up.status.success(), "dev up {flags:?}: {}", String::from_utf8_lossy(&up.stderr));
         drop(starting);
         *cluster.tag.lock().unwrap() = cluster.planned("tag");
@@ -111,23 +105,8 @@ impl Cluster {
     }
 
     fn run_with(&self, arguments: &[&str], input: &str) -> Output {
-        let mut command = Command::new(binary());
-        let (before, after) = match arguments.iter().position(|word| *word == "--") {
-            Some(at) => arguments.split_at(at),
-            None => (arguments, &[][..]),
-        };
-        command.envs(self.environment.lock().unwrap().clone());
-        command.args(before).arg("--dir").arg(&self.dir).args(after);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary runs");
-        let mut stdin = child.stdin.take().expect("it was piped");
-        stdin.write_all(input.as_bytes()).expect("the binary reads its input");
-        drop(stdin);
-        child.wait_with_output().expect("the binary ends")
+        let mut command = testkit::balsa(&binary(), &self.dir, arguments);
+        testkit::run(command.envs(self.environment.lock().unwrap().clone()), input).unwrap()
     }
 
     /// Runs a kubectl command that must succeed, and returns its standard output.
@@ -142,10 +121,7 @@ impl Cluster {
             .env("KUBECONFIG", self.dir.join("kubeconfig"))
             .env("KUBECACHEDIR", self.dir.join("kubectl-cache"))
             .args(arguments);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kubectl runs");
-        child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("kubectl reads its input");
-        let output = child.wait_with_output().expect("kubectl exits");
+        let output = testkit::run(&mut command, input).unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
@@ -194,28 +170,16 @@ impl Cluster {
     }
 
     pub(crate) fn wait(&self, what: &str, patience: Duration, done: impl Fn() -> bool) {
-        let started = Instant::now();
-        while !done() {
-            assert!(started.elapsed() < patience, "waited {patience:?} in vain for {what}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        assert!(testkit::holds_within(patience, PAUSE, done), "waited {patience:?} in vain for {what}");
     }
 
     /// Waits until this many processes of the tests' pods run on this machine; tells where they belong if not.
     pub(crate) fn wait_for_processes(&self, n: usize, after: &str) {
-        let patience = Duration::from_secs(40);
-        let started = Instant::now();
-        loop {
-            let sleeping = processes(&["sleep", &mark()]);
-            if sleeping.len() == n {
-                return;
-            }
-            if started.elapsed() > patience {
-                let group = |pid: &String| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-                let belong: Vec<(&String, String)> = sleeping.iter().map(|pid| (pid, group(pid))).collect();
-                panic!("waited {patience:?} in vain for {n} processes after {after}; there are {belong:#?}");
-            }
-            std::thread::sleep(Duration::from_millis(100));
+        let (patience, sleeping) = (Duration::from_secs(40), || processes(&["sleep", &mark()]));
+        if !testkit::holds_within(patience, PAUSE, || sleeping().len() == n) {
+            let group = |pid: String| (std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default(), pid);
+            let belong = Vec::from_iter(sleeping().into_iter().map(group));
+            panic!("waited {patience:?} in vain for {n} processes after {after}; there are {belong:#?}");
         }
     }
 

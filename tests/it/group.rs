@@ -201,14 +201,12 @@ impl Group {
     /// Waits for a process to end by itself; what its log says in the end.
     pub(crate) fn ended(&self, name: &str) -> String {
         let mut child = self.processes.lock().unwrap().remove(name).unwrap();
-        let started = Instant::now();
-        while child.try_wait().unwrap().is_none() {
-            if started.elapsed() > Duration::from_secs(10) {
-                child.kill().unwrap();
-                child.wait().unwrap();
-                panic!("{name} goes on: {}", self.log(name));
-            }
-            std::thread::sleep(Duration::from_millis(20));
+        if !testkit::holds_within(Duration::from_secs(10), Duration::from_millis(20), || {
+            child.try_wait().unwrap().is_some()
+        }) {
+            child.kill().unwrap();
+            child.wait().unwrap();
+            panic!("{name} goes on: {}", self.log(name));
         }
         self.log(name)
     }
@@ -283,16 +281,12 @@ impl Group {
         self.wait(&format!("{names:?} to be the voters"), || self.voters() == wanted);
     }
 
-    pub(crate) fn wait(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let started = Instant::now();
-        while !done() {
-            if started.elapsed() > Duration::from_secs(30) {
-                let names: Vec<String> = self.processes.lock().unwrap().keys().cloned().collect();
-                let tail = |name: &String| self.log(name).lines().rev().take(8).map(String::from).collect::<Vec<_>>();
-                let logs: Vec<_> = names.iter().map(|name| (name, tail(name))).collect();
-                panic!("waited in vain for {what}; the last lines of the logs, newest first: {logs:#?}");
-            }
-            std::thread::sleep(Duration::from_millis(50));
+    pub(crate) fn wait(&self, what: &str, done: impl FnMut() -> bool) {
+        if !testkit::holds_within(Duration::from_secs(30), Duration::from_millis(50), done) {
+            let names: Vec<String> = self.processes.lock().unwrap().keys().cloned().collect();
+            let tail = |name: &String| self.log(name).lines().rev().take(8).map(String::from).collect::<Vec<_>>();
+            let logs: Vec<_> = names.iter().map(|name| (name, tail(name))).collect();
+            panic!("waited in vain for {what}; the last lines of the logs, newest first: {logs:#?}");
         }
     }
 }

@@ -130,18 +130,11 @@ impl Link {
     }
 
     fn wait<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        let started = Instant::now();
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            if started.elapsed() > PATIENCE {
-                let log = |name| std::fs::read_to_string(self.dir.path().join(name).join("log")).unwrap_or_default();
-                let logs: Vec<String> = MASTERS.iter().map(|name| format!("{name}:\n{}", log(*name))).collect();
-                panic!("waited {PATIENCE:?} in vain for {what}\n{}", logs.join("\n"));
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        testkit::poll(PATIENCE, Duration::from_millis(50), || look().ok_or(())).unwrap_or_else(|()| {
+            let log = |name| std::fs::read_to_string(self.dir.path().join(name).join("log")).unwrap_or_default();
+            let logs: Vec<String> = MASTERS.iter().map(|name| format!("{name}:\n{}", log(*name))).collect();
+            panic!("waited {PATIENCE:?} in vain for {what}\n{}", logs.join("\n"));
+        })
     }
 
     fn wait_for_all(&self) {

@@ -17,15 +17,11 @@ impl Cluster {
 
     /// Waits until the output or the error of a kubectl command has this text.
     pub(crate) fn eventually_prints(&self, line: &str, text: &str) {
-        let started = std::time::Instant::now();
-        loop {
+        let found = testkit::poll(PATIENCE / 2, std::time::Duration::from_millis(200), || {
             let (Ok(printed) | Err(printed)) = self.words(line);
-            if printed.contains(text) {
-                return;
-            }
-            assert!(started.elapsed() < PATIENCE / 2, "kubectl {line} did not print {text:?}: {printed}");
-            std::thread::sleep(std::time::Duration::from_millis(200));
-        }
+            if printed.contains(text) { Ok(()) } else { Err(printed) }
+        });
+        found.unwrap_or_else(|printed| panic!("kubectl {line} did not print {text:?}: {printed}"));
     }
 
     /// Adds sections to the configuration of a master, and restarts it.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) struct Browser {
     process: Running,
@@ -79,23 +79,16 @@ impl Browser {
     }
 
     pub(crate) fn wait_for(&mut self, text: &str) {
-        let started = Instant::now();
-        loop {
+        let shown = testkit::poll(PATIENCE / 2, Duration::from_millis(200), || {
             let shown = self.run("document.body.innerText");
-            if shown.as_str().is_some_and(|shown| shown.contains(text)) {
-                return;
-            }
-            assert!(started.elapsed() < PATIENCE / 2, "the page does not show {text:?}: {shown}\n{:?}", self.errors);
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            if shown.as_str().is_some_and(|shown| shown.contains(text)) { Ok(()) } else { Err(shown) }
+        });
+        shown.unwrap_or_else(|shown| panic!("the page does not show {text:?}: {shown}\n{:?}", self.errors));
     }
 
     pub(crate) fn wait_until(&mut self, condition: &str) {
-        let started = Instant::now();
-        while self.run(condition) != true {
-            assert!(started.elapsed() < PATIENCE / 2, "still false: {condition}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let holds = testkit::holds_within(PATIENCE / 2, Duration::from_millis(200), || self.run(condition) == true);
+        assert!(holds, "still false: {condition}");
     }
 
     /// Saves the page in light and dark, if `BALSA_SCREENSHOTS` names a directory.

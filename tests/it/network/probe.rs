@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a change may take to reach the workers on a loaded machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
@@ -26,15 +26,9 @@ const CONNECTIONS_MIN: usize = 10;
 const CONNECTIONS_MAX: usize = 100;
 
 /// Repeats `attempt` until it succeeds, and panics with its last error after `patience`.
-pub(super) fn eventually<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let started = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(started.elapsed() < patience, "after {patience:?}: {error}"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+pub(super) fn eventually<T>(patience: Duration, attempt: impl FnMut() -> Result<T, String>) -> T {
+    testkit::poll(patience, Duration::from_millis(100), attempt)
+        .unwrap_or_else(|error| panic!("after {patience:?}: {error}"))
 }
 
 /// Waits until all probes get their expected results, and then requires the same results again without a retry.

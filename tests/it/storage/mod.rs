@@ -10,7 +10,7 @@ mod sized;
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -106,11 +106,8 @@ trait Lab {
     }
 
     fn until_true(&self, what: &str, is_done: impl Fn() -> bool) {
-        let started = Instant::now();
-        while !is_done() {
-            assert!(started.elapsed() < PATIENCE, "waited in vain for {what}:\n{}", self.events());
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let holds = testkit::holds_within(PATIENCE, Duration::from_millis(200), is_done);
+        assert!(holds, "waited in vain for {what}:\n{}", self.events());
     }
 
     /// Waits until the field at a JSON pointer has this value, and returns the object.

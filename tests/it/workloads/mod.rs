@@ -47,19 +47,13 @@ impl Cluster {
     }
 
     pub(crate) fn until(&self, kind: &str, name: &str, is_done: impl Fn(&Value) -> bool) -> Value {
-        let started = std::time::Instant::now();
-        loop {
+        let found = testkit::poll(PATIENCE, Duration::from_millis(200), || {
             let object = self.object(kind, name);
-            if is_done(&object) {
-                return object;
-            }
-            assert!(
-                started.elapsed() < PATIENCE,
-                "timed out waiting for {kind} {name}: {object:#}\n{}",
-                self.ok(&["get", "events"])
-            );
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            if is_done(&object) { Ok(object) } else { Err(object) }
+        });
+        found.unwrap_or_else(|last| {
+            panic!("timed out waiting for {kind} {name}: {last:#}\n{}", self.ok(&["get", "events"]))
+        })
     }
 
     /// Waits for a ready pod of this name that is not `earlier`.

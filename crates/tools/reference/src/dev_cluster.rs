@@ -3,7 +3,6 @@
 use crate::process::output;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 pub struct DevCluster {
     balsa: PathBuf,
@@ -22,7 +21,7 @@ impl DevCluster {
 
     /// Runs a subcommand of `balsa dev`.
     pub fn dev(&self, words: &[&str]) -> Result<String> {
-        output(Command::new(&self.balsa).arg("dev").args(words).arg("--dir").arg(&self.dir))
+        output(&mut testkit::balsa(&self.balsa, &self.dir, &[&["dev"], words].concat()))
     }
 
     pub fn kubeconfig(&self) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Processes and directories that are removed when their value is dropped.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -84,9 +84,7 @@ pub fn free_ports(n: usize) -> Result<Vec<u16>> {
 
 /// Runs a command that must succeed, and returns its output.
 pub fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("starting {command:?}"))?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(testkit::output(command, "")?)
 }
 
 /// Waits for a signal that asks this process to exit.

@@ -5,8 +5,8 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
@@ -17,31 +17,23 @@ pub(crate) struct Dev {
 
 /// Runs a command that must succeed, and returns its standard output.
 pub(crate) fn output(command: &mut Command, input: &str) -> Result<String> {
-    let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = spawned.with_context(|| format!("starting {command:?}"))?;
-    child.stdin.take().context("standard input is piped")?.write_all(input.as_bytes())?;
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        let printed = [output.stdout, output.stderr].concat();
-        bail!("{command:?} failed: {}", String::from_utf8_lossy(&printed).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(testkit::output(command, input)?)
+}
+
+pub(crate) fn wait<T>(what: &str, attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    wait_within(WAIT_MAX, Duration::from_millis(100), what, attempt)
 }
 
 /// Calls `attempt` until it returns a value. A timeout reports the last error.
-pub(crate) fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        let last = match attempt() {
-            Ok(Some(value)) => return Ok(value),
-            Ok(None) => String::new(),
-            Err(error) => format!(": {error:#}"),
-        };
-        if started.elapsed() > WAIT_MAX {
-            bail!("timed out after {} s waiting for {what}{last}", WAIT_MAX.as_secs());
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+pub(crate) fn wait_within<T>(
+    timeout: Duration,
+    pause: Duration,
+    what: &str,
+    mut attempt: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let found =
+        testkit::poll(timeout, pause, || attempt().map_err(|error| format!(": {error:#}"))?.ok_or(String::new()));
+    found.map_err(|last| anyhow::anyhow!("timed out after {} s waiting for {what}{last}", timeout.as_secs()))
 }
 
 /// Sends one HTTP/1.0 request with a JSON body, and returns the body of a successful response.
@@ -65,10 +57,8 @@ pub(crate) fn http(
 
 impl Dev {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let (own, passed) =
-            arguments.split_at(arguments.iter().position(|word| *word == "--").unwrap_or(arguments.len()));
-        let mut command = Command::new(&self.binary);
-        command.args(own).arg("--dir").arg(&self.dir).args(passed).current_dir(root());
+        let mut command = testkit::balsa(&self.binary, &self.dir, arguments);
+        command.current_dir(root());
         command
     }
 

@@ -6,7 +6,6 @@ use crate::{binary, build};
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The targets of the design: megabytes of an idle master and worker, seconds of `dev up`.
@@ -93,11 +92,7 @@ pub(crate) fn measure() -> Result<[f64; 3]> {
 }
 
 fn dev(verb: &str, dir: &Path) -> Result<()> {
-    let output = Command::new(binary()).args(["dev", verb, "--dir"]).arg(dir).output()?;
-    if !output.status.success() {
-        bail!("dev {verb} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(())
+    crate::dev::output(&mut testkit::balsa(&binary(), dir, &["dev", verb]), "").map(drop)
 }
 
 fn measure_in(dir: &Path) -> Result<[f64; 3]> {

@@ -93,12 +93,8 @@ fn await_backend(lab: &Lab, service: &Service, backend: u8) -> Result<()> {
     };
     let probing = std::thread::spawn(move || {
         nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?;
-        let started = Instant::now();
-        while probe().ok() != Some(backend) {
-            if started.elapsed() > WAIT_MAX {
-                bail!("{address} did not reach its endpoint within {} s", WAIT_MAX.as_secs());
-            }
-            std::thread::sleep(Duration::from_millis(2));
+        if !testkit::holds_within(WAIT_MAX, Duration::from_millis(2), || probe().ok() == Some(backend)) {
+            bail!("{address} did not reach its endpoint within {} s", WAIT_MAX.as_secs());
         }
         Ok(())
     });

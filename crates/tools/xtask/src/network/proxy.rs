@@ -119,10 +119,9 @@ fn create_routes(lab: &Lab, api: &Api) -> Result<()> {
 fn change(lab: &Lab, api: &Api, number: usize) -> Result<f64> {
     let (host, started) = (format!("changed-{number}.example"), Instant::now());
     api.call("PATCH", &format!("{INGRESSES}/r0"), &ingress("r0", &host))?;
-    while get(lab, 80, &host).is_err() {
-        ensure!(started.elapsed() < Duration::from_secs(10), "{host} was not served within 10 s");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    let is_served =
+        testkit::holds_within(Duration::from_secs(10), Duration::from_millis(1), || get(lab, 80, &host).is_ok());
+    ensure!(is_served, "{host} was not served within 10 s");
     Ok(started.elapsed().as_secs_f64() * 1e3)
 }
 

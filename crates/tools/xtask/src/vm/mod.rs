@@ -31,16 +31,8 @@ struct Lab<'a> {
     s3: s3::Server,
 }
 
-/// Calls `attempt` until it returns a value. A timeout reports the last error.
-fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        match attempt() {
-            Ok(Some(value)) => return Ok(value),
-            result if started.elapsed() > WAIT_MAX => bail!("timed out waiting for {what}: {:?}", result.err()),
-            _ => std::thread::sleep(Duration::from_secs(1)),
-        }
-    }
+fn wait<T>(what: &str, attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    crate::dev::wait_within(WAIT_MAX, Duration::from_secs(1), what, attempt)
 }
 
 impl Lab<'_> {
