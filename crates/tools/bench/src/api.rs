@@ -18,6 +18,12 @@ pub(crate) struct Api {
     pool: Vec<Connection>,
 }
 
+/// A running Balsa or Kubernetes: a client of it, and its processes.
+pub(crate) struct Cluster<'a> {
+    pub(crate) api: &'a Api,
+    pub(crate) pids: Vec<u32>,
+}
+
 async fn body_of(mut answer: Answer) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(frame) = answer.frame().await {

@@ -44,6 +44,18 @@ impl Namespaces {
         };
         api.send_all("POST", n, request).await
     }
+
+    /// Deletes what `fill` has created. `name(i)` is the name of object `i`.
+    pub(crate) async fn delete(
+        self,
+        api: &Api,
+        (group, resource): (&str, &str),
+        n: usize,
+        name: impl Fn(usize) -> String,
+    ) -> Result<()> {
+        let path = |i: usize| format!("{group}/namespaces/{}/{resource}/{}", self.name(i), name(i));
+        api.send_all("DELETE", n, |i| (path(i), String::new())).await
+    }
 }
 
 #[cfg(test)]

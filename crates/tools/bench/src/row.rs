@@ -3,6 +3,9 @@
 use objects::{Value, json};
 use std::fmt::Write;
 
+/// How often a rate is measured beside Kubernetes.
+pub(crate) const ROUNDS: usize = 3;
+
 /// Median, least and most.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Spread {
@@ -32,7 +35,7 @@ fn short(value: f64) -> String {
 }
 
 impl Spread {
-    fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         match self.min == self.max {
             true => short(self.median),
             false => format!("{} ({}-{})", short(self.median), short(self.min), short(self.max)),
