@@ -87,8 +87,8 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
 fn measure(etcd: Option<&Path>) -> Result<Measured> {
     let report = store(etcd)?;
     let mut figures = figures(&report)?;
-    eprintln!("== an idle cluster (about 30 s)");
-    let [master, worker, up] = idle::measure()?;
+    eprintln!("== idle clusters (about 90 s)");
+    let [master, worker, up] = medians([idle::measure()?, idle::measure()?, idle::measure()?]);
     for (name, kind, value) in [
         ("idle master RSS, MiB", Kind::Memory, master),
         ("idle worker RSS, MiB", Kind::Memory, worker),
@@ -100,12 +100,21 @@ fn measure(etcd: Option<&Path>) -> Result<Measured> {
     Ok(Measured { processors, etcd: report["systems"][1].as_str().map(ToString::to_string), figures })
 }
 
+/// The median of each figure.
+fn medians<const N: usize>(rounds: [[f64; N]; 3]) -> [f64; N] {
+    std::array::from_fn(|figure| {
+        let mut values = rounds.map(|round| round[figure]);
+        values.sort_by(f64::total_cmp);
+        values[1]
+    })
+}
+
 /// Runs the short store bench and returns its report. That targets are missed is not this check's concern.
 fn store(etcd: Option<&Path>) -> Result<Value> {
-    eprintln!("== writes, reads and watches (about {} min)", if etcd.is_some() { 2 } else { 1 });
+    eprintln!("== writes, reads and watches (about {} min)", if etcd.is_some() { 6 } else { 3 });
     let mut command = bench::command("store");
     // Three seconds a row: of one, the figures of two runs differ by more than is allowed.
-    command.args(["--quick", "--seconds", "3", "-o", "json"]);
+    command.args(["--quick", "--rounds", "3", "--seconds", "3", "-o", "json"]);
     if let Some(etcd) = etcd {
         command.arg("--etcd").arg(etcd);
     }
@@ -261,6 +270,11 @@ mod tests {
         assert!(absent.contains("was not measured"), "{absent}");
         let nothing = error(&["Balsa"], vec![row("Balsa", "raw", 1, 0.0, 0)]);
         assert_eq!(nothing, "raw, 1 client, /s: nothing was measured");
+    }
+
+    #[test]
+    fn one_outlying_round_does_not_change_a_figure() {
+        assert_eq!(medians([[50.0, 9.0], [51.0, 2.0], [90.0, 3.0]]), [51.0, 3.0]);
     }
 
     #[test]
