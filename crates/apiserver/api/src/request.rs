@@ -152,6 +152,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// The grace period that a deletion asks for. A negative period must not force the deletion.
+    pub(crate) fn grace_period(&self) -> Option<i64> {
+        self.grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds })
+    }
+
     /// Takes over what a `DeleteOptions` says; where it is silent, what the query said stays.
     pub fn take_delete_options(&mut self, body: &Value) -> Result<(), Status> {
         let wrong = |path: &str, why: String| Status::bad_request(format!("DeleteOptions: {path}: {why}")).at(path);
@@ -162,8 +167,7 @@ impl Options {
             }
         }
         if let Some(seconds) = body.at("gracePeriodSeconds").as_i64() {
-            // A negative period must not force the deletion.
-            self.grace_period_seconds = Some(if seconds < 0 { 1 } else { seconds });
+            self.grace_period_seconds = Some(seconds);
         }
         let propagation = body.text("propagationPolicy");
         if !propagation.is_empty() {

@@ -71,7 +71,9 @@ async fn rate(api: &Api, row: &str, (kind, path): (&str, &str), n: usize) -> Res
     let started = Instant::now();
     let n_requests = match row {
         "create" => api.send_all("POST", n, |i| (path.into(), object(kind, i, "first"))).await.map(|()| n)?,
-        "get" => api.send_all("GET", 2 * n, |i| (format!("{path}/o-{}", i % n), String::new())).await.map(|()| 2 * n)?,
+        "get" => {
+            api.send_all("GET", 2 * n, |i| (format!("{path}/o-{}", i % n), String::new())).await.map(|()| 2 * n)?
+        }
         "apply" => {
             let request = |i: usize| (format!("{path}/o-{i}?fieldManager=bench"), object(kind, i, "second"));
             api.send_all("PATCH", n, request).await.map(|()| n)?

@@ -170,3 +170,15 @@ fn a_patch_changes_an_eviction_and_is_rejected_for_a_connection() {
     let step = patched(exec, json!([{"op": "add", "path": "/command", "value": ["true"]}]));
     assert!(matches!(&step, Step::Fail(status) if status.message.contains("not supported")), "{step:?}");
 }
+
+#[test]
+fn a_deletion_is_not_forced_by_options_that_admission_cannot_see() {
+    let mut negative = by_user(Verb::Delete, "pods", "p", Value::Null);
+    negative.options.grace_period_seconds = Some(-1);
+    let mut eviction = by_user(Verb::Create, "pods", "p/eviction", json!({"metadata": {"name": "p"}}));
+    eviction.options.grace_period_seconds = Some(0);
+    for (request, seconds) in [(negative, 1), (eviction, 30)] {
+        let step = step(&request, &cluster().view(), &mut Context { now: NOW, rng: &mut Rng::new(1) });
+        assert_eq!(written(step)["metadata"]["deletionGracePeriodSeconds"], seconds);
+    }
+}

@@ -131,7 +131,7 @@ impl<'a> Deletion<'a> {
                 "the pods of a deleted Job are kept by default; set propagationPolicy=Background to delete them";
             self.warnings.push(warning.into());
         }
-        let is_removed = mark_deleted(kind, &mut object, options.grace_period_seconds, propagation, self.now);
+        let is_removed = mark_deleted(kind, &mut object, options.grace_period(), propagation, self.now);
         (object, is_removed)
     }
 }

@@ -43,7 +43,9 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
 }
 
 pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
-    let mut of_deletion = request.clone();
+    // Admission sees only the options in the Eviction, so those of the query must not apply.
+    let options = crate::request::Options { dry_run: request.options.dry_run, ..Default::default() };
+    let mut of_deletion = Request { options, ..request.clone() };
     let proposal = pipeline::run(delete::Eviction::new(request, &mut of_deletion, view, context.now))?;
     Ok(propose(&of_deletion, view, context, proposal)?)
 }

@@ -85,7 +85,7 @@ fn write_options(kind: &str, request: &Request) -> Value {
 /// For a pod, the grace period is the one that will apply.
 fn delete_options(request: &Request, old: &Value) -> Value {
     let options = &request.options;
-    let asked = options.grace_period_seconds;
+    let asked = options.grace_period();
     let is_first = Object::of(old).metadata().deletion_timestamp().is_none();
     let grace = match request.served.kind.strategy.grace_period {
         Some(grace_period) if is_first => Some(grace_period(old, asked)),
