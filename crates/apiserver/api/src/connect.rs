@@ -50,9 +50,15 @@ pub(crate) fn admit(request: &Request, view: &View) -> Result<(), Stop> {
     attempt.validate(&options, &mut Vec::new())
 }
 
+/// Many servers treat `//admin` as `/admin`, so a policy must see the same path for both.
+fn with_one_leading_slash(path: &str) -> &str {
+    let n_slashes = path.len() - path.trim_start_matches('/').len();
+    &path[n_slashes.saturating_sub(1)..]
+}
+
 fn options(request: &Request) -> Value {
     let mut options = match request.subresource.as_str() {
-        "proxy" => json!({"path": request.options.proxy_path}),
+        "proxy" => json!({"path": request.options.proxy_path.as_deref().map(with_one_leading_slash)}),
         "portforward" => json!({"ports": request.options.ports}),
         _ => {
             let is_on = |name: &str| matches!(request.param(name), Some("true" | "1"));

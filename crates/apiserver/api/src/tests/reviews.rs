@@ -105,8 +105,10 @@ fn a_write_shows_its_options_and_omits_empty_fields() {
 #[test]
 fn a_connection_shows_its_own_options() {
     let mut proxy = by_user(Verb::Get, "pods", "p/proxy", Value::Null);
-    proxy.options.proxy_path = Some("/admin".into());
-    sees(&proxy, "pods/proxy", "object.path == '/admin' && !has(object.command)");
+    for path in ["/admin", "///admin"] {
+        proxy.options.proxy_path = Some(path.into());
+        sees(&proxy, "pods/proxy", "object.path == '/admin' && !has(object.command)");
+    }
     let mut page = by_user(Verb::Get, "nodes", "n/metrics", Value::Null);
     page.options.proxy_path = Some("/metrics".into());
     sees(&page, "nodes/proxy", "object.kind == 'NodeProxyOptions' && object.path == '/metrics'");
