@@ -124,8 +124,9 @@ fn a_connection_shows_its_own_options() {
 fn a_binding_is_seen_by_the_rules_for_both_of_its_resources() {
     let binding = json!({"metadata": {"name": "unbound"}, "target": {"name": "n"}});
     let request = by_user(Verb::Create, "bindings", "", binding);
-    for resource in ["bindings", "pods/binding"] {
-        sees(&request, resource, "request.resource.resource == 'bindings' && object.target.name == 'n'");
+    sees(&request, "bindings", "request.resource.resource == 'bindings' && object.target.name == 'n'");
+    for resource in ["pods/binding", "*/binding"] {
+        sees(&request, resource, "request.resource.resource == 'pods' && request.subResource == 'binding'");
     }
 }
 

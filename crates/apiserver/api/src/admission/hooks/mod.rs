@@ -120,6 +120,12 @@ impl<'a> Attempt<'a> {
         webhooks::validate(self, object, warnings)
     }
 
+    /// The subresource of the request when it is seen as a request for `served`.
+    fn subresource_in(&self, served: &Served) -> &str {
+        let is_binding_of_pod = self.request.served.kind.id == registry::BINDING && served.kind.id == registry::POD;
+        if is_binding_of_pod { "binding" } else { &self.request.subresource }
+    }
+
     fn fits(&self, rule: NamedRuleWithOperations, served: &Served) -> bool {
         let (request, kind) = (self.request, served.kind);
         fn lists<'a>(names: List<'a, &'a str>, wanted: &str) -> bool {
@@ -127,9 +133,7 @@ impl<'a> Attempt<'a> {
         }
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-            // A Binding does the same as the subresource, so a rule for that covers both.
-            (kind.id == registry::BINDING && resource == "pods" && ["*", "binding"].contains(&subresource))
-                || (["*", kind.plural].contains(&resource) && ["*", &request.subresource].contains(&subresource))
+            ["*", kind.plural].contains(&resource) && ["*", self.subresource_in(served)].contains(&subresource)
         };
         lists(rule.operations(), self.operation.name())
             && lists(rule.api_groups(), served.group)
@@ -148,7 +152,9 @@ impl<'a> Attempt<'a> {
             |definition| definition.served().collect::<Vec<_>>(),
         );
         let equivalents: &[Served] = if criteria.match_policy() == "Exact" { &[] } else { &others };
-        let forms = || std::iter::once(own).chain(equivalents.iter().copied());
+        // A Binding does the same as the subresource of the pod, so a rule for that covers both.
+        let alias = (own.kind.id == registry::BINDING).then(|| Served::stored(registry::must(registry::POD)));
+        let forms = || std::iter::once(own).chain(equivalents.iter().copied()).chain(alias);
         let served = forms()
             .find(|served| rules.iter().any(|rule| self.fits(rule, served)))
             .or((rules.is_empty() && !criteria.cast::<MutatingWebhook>().client_config().is_set()).then_some(own))?;

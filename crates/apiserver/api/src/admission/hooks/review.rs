@@ -27,7 +27,7 @@ impl Attempt<'_> {
             "dryRun": request.options.dry_run, "options": self.options(),
         });
         let name = if request.name.is_empty() { subject.name() } else { &request.name };
-        let texts = [name, self.namespace_name(), &request.subresource, &request.subresource];
+        let texts = [name, self.namespace_name(), self.subresource_in(served), &request.subresource];
         for (field, text) in OMITTED_IF_EMPTY.into_iter().zip(texts).filter(|(_, text)| !text.is_empty()) {
             described[field] = text.into();
         }
