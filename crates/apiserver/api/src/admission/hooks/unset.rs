@@ -3,7 +3,8 @@
 //! Balsa does not store them. Policies select them without a test, and the patches of webhooks add to them.
 
 use objects::Value;
-use objects::fields::{self, Field, Type};
+use objects::fields::{self, Type};
+use std::collections::HashMap;
 
 /// Removes the zero values that Go would omit, and adds those that it would write.
 pub(super) fn write_as_go(ty: &Type, value: &mut Value) {
@@ -27,30 +28,36 @@ fn fill(ty: &Type, value: &mut Value) {
     }
 }
 
-/// Reverses `fill` in a changed object. `original` is the object before it was filled.
-pub(super) fn clear(ty: &Type, value: &mut Value, original: &Value) {
-    match value {
-        Value::Array(items) => {
-            // If items were added or removed, their positions no longer identify them.
-            let originals = original.as_array().filter(|originals| originals.len() == items.len());
+/// Removes from a changed object what `write_as_go` added and the change left alone. `original` is the object before
+/// that call, and `filled` the object after it.
+pub(super) fn clear(value: &mut Value, filled: &Value, original: &Value) {
+    match (value, filled) {
+        (Value::Array(items), Value::Array(before)) => {
+            // If items were added or removed, only their names identify them.
+            let keeps_positions = items.len() == before.len();
+            let named: HashMap<&str, usize> =
+                before.iter().enumerate().filter_map(|(i, item)| Some((name_of(item)?, i))).collect();
             for (i, item) in items.iter_mut().enumerate() {
-                clear(ty, item, originals.map_or(&Value::Null, |originals| &originals[i]));
+                let is_in_place = keeps_positions && name_of(item) == name_of(&before[i]);
+                let source =
+                    if is_in_place { Some(i) } else { name_of(item).and_then(|name| named.get(name).copied()) };
+                if let Some(source) = source {
+                    clear(item, &before[source], &original[source]);
+                }
             }
         }
-        Value::Object(members) => members.retain(|name, member| {
-            let Some(field) = ty.field(name) else { return true };
-            let original = original.get(name);
-            if let Some(inner) = field.inner() {
-                clear(inner, member, original.unwrap_or(&Value::Null));
-            }
-            original.is_some() || !is_unset(field, member)
+        (Value::Object(members), Value::Object(before)) => members.retain(|name, member| {
+            let Some(before) = before.get(name) else { return true };
+            let is_filler = original.get(name).is_none() && member == before;
+            clear(member, before, &original[name]);
+            !is_filler
         }),
         _ => {}
     }
 }
 
-fn is_unset(field: &Field, value: &Value) -> bool {
-    field.unset_value().is_some_and(|unset| unset == *value)
+fn name_of(item: &Value) -> Option<&str> {
+    item.get("name")?.as_str()
 }
 
 #[cfg(test)]
@@ -67,11 +74,23 @@ mod tests {
         let containers = ["a", "b", "c"].map(|name| json!({"name": name, "resources": {}}));
         assert_eq!(pod, json!({"metadata": {}, "spec": {"containers": containers}, "status": {}}));
 
-        let mut expected = original.clone();
+        let (filled, mut expected) = (pod.clone(), original.clone());
         for object in [&mut pod, &mut expected] {
             object["spec"]["containers"][2]["resources"]["limits"] = json!({"cpu": "1"});
         }
-        clear(ty, &mut pod, &original);
+        clear(&mut pod, &filled, &original);
         assert_eq!(pod, expected);
+    }
+
+    #[test]
+    fn zero_values_of_the_user_and_of_the_patch_stay_when_a_list_grows() {
+        let sleeper = |name: &str| json!({"name": name, "lifecycle": {"postStart": {"sleep": {"seconds": 0}}}});
+        let original = json!({"spec": {"containers": [sleeper("a"), {"name": "b"}]}});
+        let mut filled = original.clone();
+        fill(fields::by_name("core.Pod").unwrap(), &mut filled);
+        let mut pod = filled.clone();
+        pod["spec"]["containers"].as_array_mut().unwrap().insert(0, sleeper("added"));
+        clear(&mut pod, &filled, &original);
+        assert_eq!(pod, json!({"spec": {"containers": [sleeper("added"), sleeper("a"), {"name": "b"}]}}));
     }
 }

@@ -140,7 +140,10 @@ pub(super) fn apply_change(
 ) -> Result<Result<Vec<String>, String>, Stop> {
     attempt.translate(object, served, true)?;
     let (original, ty) = (object.clone(), review::type_of(object, served));
-    ty.inspect(|ty| unset::write_as_go(ty, object));
+    let filled = ty.map(|ty| {
+        unset::write_as_go(ty, object);
+        object.clone()
+    });
     let identity = |object: &Value| {
         let object = Object::of(object);
         [object.api_version(), object.kind(), object.namespace()].map(String::from)
@@ -151,7 +154,7 @@ pub(super) fn apply_change(
     if identity(object) != identity(&original) {
         return Ok(Err("it changes the kind or the namespace".into()));
     }
-    ty.inspect(|ty| unset::clear(ty, object, &original));
+    filled.inspect(|filled| unset::clear(object, filled, &original));
     let unknown;
     match crate::accept::mutated(served, attempt.view, object.take()) {
         Ok(accepted) => (*object, unknown) = accepted,
