@@ -11,6 +11,7 @@ fn rules(resource: &str) -> Value {
 fn cluster() -> Cluster {
     let (mut cluster, mut bound) = (Cluster::new(), pod("p"));
     bound["spec"]["nodeName"] = "n".into();
+    bound["spec"]["tolerations"] = json!([{"key": "a", "operator": "Exists"}]);
     cluster.object(&request(Verb::Create, "pods", "", bound));
     cluster.object(&request(Verb::Create, "pods", "", pod("unbound")));
     cluster.object(&request(Verb::Create, "namespaces", "", json!({"metadata": {"name": "prod"}})));
@@ -184,4 +185,12 @@ fn a_deletion_is_not_forced_by_options_that_admission_cannot_see() {
         let step = step(&request, &cluster().view(), &mut Context { now: NOW, rng: &mut Rng::new(1) });
         assert_eq!(written(step)["metadata"]["deletionGracePeriodSeconds"], seconds);
     }
+}
+
+#[test]
+fn a_mutating_webhook_does_not_cost_an_update_the_stored_tolerations() {
+    let mut labelled = pod("p");
+    labelled["metadata"]["labels"] = json!({"new": "label"});
+    let stored = written(patched(by_user(Verb::Update, "pods", "p", labelled), json!([])));
+    assert_eq!(stored["spec"]["tolerations"][0]["key"], "a");
 }

@@ -4,7 +4,7 @@ use super::{Old, Write, Writer, decode, prepare};
 use crate::hooks::{Attempt, Operation};
 use crate::read::scale_of;
 use crate::{Context, Request, Stop, admission};
-use objects::views::{Object, PersistentVolume, Workload};
+use objects::views::{Object, PersistentVolume, Pod, Workload};
 use objects::{Kind, Status, Value, ValueExt, registry};
 use state::View;
 
@@ -27,7 +27,13 @@ pub(super) fn mutate(write: &mut Write) -> Result<(), Stop> {
     }
     match &write.old {
         None => show_defaults(kind, object, write.view, write.context)?,
-        Some(old) => prepare::default_update(kind, object, &old.object),
+        Some(old) => {
+            // A client that omits the tolerations keeps the stored ones, so the defaults must not take their place.
+            if kind.id == registry::POD && !Pod::of(object).spec().tolerations().is_set() {
+                objects::strategy::restore(object, &old.object, "spec.tolerations");
+            }
+            prepare::default_update(kind, object, &old.object);
+        }
     }
     attempt.mutate(object, &mut write.warnings)?;
     if write.writer == Writer::Client {
