@@ -134,8 +134,12 @@ fn is_allowed(attempt: &Attempt, check: &Value) -> bool {
     )
 }
 
-impl<'a> Scope<'a> {
-    pub(super) fn new(attempt: &'a Attempt<'a>, compiled: &'a Compiled, described: &Value) -> Scope<'a> {
+/// The variables that describe a request. A copy shares their contents.
+#[derive(Clone)]
+pub(super) struct RequestVariables([(&'static str, Val); N_REQUEST_VARIABLES]);
+
+impl RequestVariables {
+    pub(super) fn of(described: &Value) -> RequestVariables {
         let parts = [
             ("group", "resource.group"),
             ("resource", "resource.resource"),
@@ -149,13 +153,18 @@ impl<'a> Scope<'a> {
             .into_iter()
             .flatten()
             .filter(|(name, _)| !["object", "oldObject"].contains(&name.as_str()));
-        let variables = vec![
+        RequestVariables([
             ("object", expression::from_json(described.at("object"))),
             ("oldObject", expression::from_json(described.at("oldObject"))),
             ("request", expression::map(rest.map(|(name, value)| (name.as_str(), expression::from_json(value))))),
             ("authorizer", expression::with_entry(expression::authorizer([]), "requestResource", own_resource)),
-        ];
-        Scope { attempt, compiled, variables, failures: BTreeMap::new(), budget: Budget::default() }
+        ])
+    }
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(attempt: &'a Attempt<'a>, compiled: &'a Compiled, request: RequestVariables) -> Scope<'a> {
+        Scope { attempt, compiled, variables: request.0.into(), failures: BTreeMap::new(), budget: Budget::default() }
     }
 
     /// Adds what a policy sees besides the request: the namespace, its parameters and its variables.

@@ -2,15 +2,14 @@
 //!
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/mutating-admission-policy.
 
-use super::expressions::{Compiled, Scope};
+use super::expressions::{Compiled, RequestVariables, Scope};
 use super::{Attempt, Operation, has_any, policies, webhooks};
 use crate::{Stop, conversion};
 use expression::Budget;
 use managed::Shape;
 use objects::kinds::mutating_policy::{EVALUATED_SINCE, expression_field};
 use objects::views::{
-    FailurePolicy, Mutation, ReviewRequest, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
-    ValidatingAdmissionPolicySpec,
+    FailurePolicy, Mutation, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicySpec,
 };
 use objects::{Key, Record, Served, Status, Value, ValueExt, registry};
 use state::View;
@@ -114,7 +113,7 @@ impl Bound {
             let left = budget.0.checked_sub((object.to_string().len() / BYTES_PER_COST) as u64);
             budget.0 = left.ok_or_else(|| Failure::Policy("the cost budget of the request is used up".into()))?;
             let mut scope =
-                Scope::new(attempt, &self.compiled, &ReviewRequest::of(&attempt.described(object, served)?).tree());
+                Scope::new(attempt, &self.compiled, RequestVariables::of(&attempt.described(object, served)?));
             scope.budget.0 = budget.0;
             scope.enter(self.policy(), parameters);
             let applies = if i == 0 { scope.meets_conditions(self.policy()) } else { Ok(true) };

@@ -3,14 +3,15 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/validating-admission-policy.
 
 use super::Attempt;
-use super::expressions::{Compiled, Scope};
+use super::expressions::{Compiled, RequestVariables, Scope};
 use crate::Stop;
 use expression::Val;
 use objects::views::{
-    FailurePolicy, ParamRef, ReviewRequest, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+    FailurePolicy, ParamRef, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
     ValidatingAdmissionPolicySpec, Validation,
 };
 use objects::{Key, Status, Value, registry};
+use std::collections::btree_map::{BTreeMap, Entry};
 
 const REASONS: [(&str, u16); 4] =
     [("Invalid", 422), ("Forbidden", 403), ("RequestEntityTooLarge", 413), ("Unauthorized", 401)];
@@ -83,6 +84,8 @@ fn violations<'a>(
 }
 
 pub(super) fn validate(attempt: &Attempt, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+    // Describing a request copies its objects, so the policies for one version share the result.
+    let mut seen = BTreeMap::new();
     for record in attempt.view.list(registry::ADMISSION_POLICY_BINDING, "", None) {
         let binding = record.parsed();
         let binding = ValidatingAdmissionPolicyBinding::of(&binding);
@@ -98,7 +101,11 @@ pub(super) fn validate(attempt: &Attempt, object: &Value, warnings: &mut Vec<Str
         if attempt.matched(binding.spec().match_resources(), "resourceRules", object).is_none() {
             continue;
         }
-        let mut scope = Scope::new(attempt, &compiled, &ReviewRequest::of(&attempt.described(object, &served)?).tree());
+        let request = match seen.entry((served.group, served.version, served.kind.plural)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(RequestVariables::of(&attempt.described(object, &served)?)),
+        };
+        let mut scope = Scope::new(attempt, &compiled, request.clone());
         let evaluate = |params: Value| {
             scope.enter(policy, &params);
             violations(&mut scope, policy)

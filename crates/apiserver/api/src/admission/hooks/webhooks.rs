@@ -1,6 +1,6 @@
 //! Mutating and validating admission webhooks.
 
-use super::expressions::{Compiled, Scope};
+use super::expressions::{Compiled, RequestVariables, Scope};
 use super::{Attempt, review, unset};
 use crate::{Call, Stop};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -44,7 +44,7 @@ fn call(
     let applies = if webhook.match_conditions().is_empty() {
         Ok(true)
     } else {
-        Scope::new(attempt, compiled, &described).meets_conditions(webhook.cast())
+        Scope::new(attempt, compiled, RequestVariables::of(&described)).meets_conditions(webhook.cast())
     };
     if !applies.or_else(|why| failure(webhook, &why).map(|()| false))? {
         return Ok(None);
