@@ -449,7 +449,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         timeout_seconds: number("timeoutSeconds")?,
         dry_run,
         field_validation: get("fieldValidation").into(),
-        grace_period_seconds: number("gracePeriodSeconds")?.and_then(|seconds| i64::try_from(seconds).ok()),
+        grace_period_seconds: grace_period(get("gracePeriodSeconds"))?,
         propagation: match get("orphanDependents") {
             "true" => "Orphan",
             "false" => "Background",
@@ -467,6 +467,16 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         proxy_path: None,
         ports: port_forward::listed_ports(query).filter_map(|port| port.parse().ok()).collect(),
     })
+}
+
+/// A negative period is valid, as in a `DeleteOptions`.
+fn grace_period(text: &str) -> Result<Option<i64>, Status> {
+    const NAME: &str = "gracePeriodSeconds";
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let invalid = |_| Status::bad_request(format!("{NAME}: Invalid value: {text:?}: must be an integer")).at(NAME);
+    text.parse().map(Some).map_err(invalid)
 }
 
 #[cfg(test)]
@@ -507,6 +517,16 @@ mod tests {
             (Verb::List, "sendInitialEvents=true"),
         ];
         assert_eq!(cases.map(is_valid), [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_grace_period_in_the_query_may_be_negative() {
+        let seconds = |text: &str| {
+            let options = options(Verb::Delete, &path::query(&format!("gracePeriodSeconds={text}")));
+            options.map(|options| options.grace_period_seconds).map_err(|status| status.code)
+        };
+        let results = ["", "-1", "30", "soon", "9223372036854775808"].map(seconds);
+        assert_eq!(results, [Ok(None), Ok(Some(-1)), Ok(Some(30)), Err(400), Err(400)]);
     }
 
     #[tokio::test]
