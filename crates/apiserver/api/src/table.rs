@@ -33,7 +33,10 @@ fn row(kind: &Kind, object: &Value, include: Include, now: Timestamp) -> Value {
         objects::kinds::autoscaler_v1::from_v1(&mut stored);
     }
     let mut cells = kind.cells(&stored, now);
-    let name = object.at("metadata.name").clone();
+    let mut name = object.at("metadata.name").clone();
+    if kind.id == objects::registry::STORAGE_CLASS && objects::storage::is_marked_as_default(object) {
+        name = format!("{} (default)", objects::views::Object::of(object).name()).into();
+    }
     let place = if kind.id == objects::registry::EVENT { cells.len() } else { 0 };
     cells.insert(place, name);
     json!({"cells": cells, "object": carried(object, include)})

@@ -50,13 +50,14 @@ pub fn class_name(object: &Value) -> &str {
 
 /// The newest class that is marked as the default.
 pub fn default_class(objects: &dyn Objects) -> Option<&Record> {
-    let is_default = |class: &Value| {
-        [DEFAULT_CLASS, "storageclass.beta.kubernetes.io/is-default-class"]
-            .iter()
-            .any(|key| class.annotation(key) == Some("true"))
-    };
-    let defaults = objects.all(registry::STORAGE_CLASS).filter(|class| is_default(&class.value()));
+    let defaults = objects.all(registry::STORAGE_CLASS).filter(|class| is_marked_as_default(&class.value()));
     defaults.max_by_key(|class| (class.header.created, class.key.name != LOCAL_CLASS)).map(|class| &**class)
+}
+
+pub fn is_marked_as_default(class: &Value) -> bool {
+    [DEFAULT_CLASS, "storageclass.beta.kubernetes.io/is-default-class"]
+        .iter()
+        .any(|key| class.annotation(key) == Some("true"))
 }
 
 /// Sets the class of a claim that names none. The empty name means that the claim wants no class.

@@ -247,6 +247,15 @@ fn a_table_of_autoscalers_shows_the_targets_of_v1() {
     assert_eq!(table["rows"][0]["cells"][2], "cpu: <unknown>/5%");
 }
 
+#[test]
+fn a_table_of_storage_classes_marks_the_default() {
+    let class =
+        |name, text| json!({"metadata": {"name": name, "annotations": {objects::storage::DEFAULT_CLASS: text}}});
+    let (kind, classes) = (registry::must(registry::STORAGE_CLASS), [class("a", "true"), class("b", "false")]);
+    let table = crate::table::table(kind, &classes, json!({}), crate::table::Include::None, true, NOW);
+    assert_eq!([&table["rows"][0]["cells"][0], &table["rows"][1]["cells"][0]], ["a (default)", "b"]);
+}
+
 fn apply(manager: &str, mut body: Value) -> Request {
     (body["apiVersion"], body["kind"]) = ("apps/v1".into(), "Deployment".into());
     let mut request = Request { patch: Some(Patch::Apply), ..merge("deployments", "", body) };
