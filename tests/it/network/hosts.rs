@@ -43,12 +43,14 @@ pub(super) fn all_paths(lab: &Lab) -> Vec<Probe> {
 /// Waits until worker-1 and worker-2 route to each other's pods through an interface of this kind.
 pub(super) fn wait_for_routes(lab: &Lab, kind: &str) {
     for (worker, pod) in [("worker-1", "web-2"), ("worker-2", "web-1")] {
-        let first = |script: String| serde_json::from_str::<Value>(&lab.shell(worker, &script)).unwrap()[0].take();
+        let list = |script: &str| serde_json::from_str::<Vec<Value>>(&lab.shell(worker, script)).unwrap();
         for ip in lab.pod_ips(pod) {
             eventually(PATIENCE, || {
-                let route = first(format!("ip -json route get {ip}"));
-                let link = first(format!("ip -json -details link show dev {}", route["dev"]));
-                let is_it = link["linkinfo"]["info_kind"] == kind;
+                let route = list(&format!("ip -json route get {ip}")).remove(0);
+                // The worker can delete the route's link between these two commands.
+                let links = list("ip -json -details link show");
+                let is_it =
+                    links.iter().any(|link| link["ifname"] == route["dev"] && link["linkinfo"]["info_kind"] == kind);
                 is_it.then_some(()).ok_or(format!("{worker} does not route {ip} through {kind}: {route}"))
             });
         }
