@@ -26,10 +26,10 @@ pub(crate) fn serve(cluster: &Cluster) -> (Running, String) {
 
 /// Presses the button whose question contains `question`, and confirms.
 fn press(browser: &mut Browser, question: &str, number: u32) {
-    let script = format!(
+    // The script fails before its first click while the button is missing, so it can be repeated.
+    browser.wait_until(&format!(
         "document.querySelector('button[title*=\"{question}\"]').click(); document.querySelector('#number').value = {number}; document.querySelector('#confirm').click(); true"
-    );
-    assert_eq!(browser.run(&script), true, "{question}");
+    ));
 }
 
 fn click(browser: &mut Browser, label: &str) {
@@ -101,6 +101,15 @@ fn the_front_page_lists_broken_routes_and_backups(cluster: &Cluster, browser: &m
         ));
     }
     browser.capture("problems");
+}
+
+fn a_failed_read_does_not_look_like_an_empty_list(browser: &mut Browser) {
+    browser.call("Network.enable", json!({}));
+    browser.call("Network.setBlockedURLs", json!({"urls": ["*/v1/secrets?*"]}));
+    open(browser, "config", "Could not be read");
+    browser.call("Network.setBlockedURLs", json!({"urls": []}));
+    browser.call("Network.disable", json!({}));
+    browser.wait_for("default/login");
 }
 
 fn a_pod_is_deleted_from_the_page_of_its_service(cluster: &Cluster, browser: &mut Browser) {
@@ -181,6 +190,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     a_previous_log_is_two_clicks_from_the_front_page(browser);
     a_secret_is_hidden_until_asked_for(browser);
     a_shell_runs_commands(browser);
+    a_failed_read_does_not_look_like_an_empty_list(browser);
     a_pod_is_deleted_from_the_page_of_its_service(cluster, browser);
     the_front_page_lists_broken_routes_and_backups(cluster, browser);
 

@@ -44,7 +44,7 @@ export async function text(path, options, headers) {
   const response = await fetch(path, { ...options, headers: { ...headers, "x-balsa-token": token() } });
   const body = await response.text();
   if (response.ok) return body;
-  throw new Error(body.startsWith("{") ? JSON.parse(body).message : body || response.statusText);
+  throw new Error(body.startsWith("{") ? JSON.parse(body).message : body || response.statusText, { cause: response.status });
 }
 
 /** @param {string} path @returns {Promise<Item>} */

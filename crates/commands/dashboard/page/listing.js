@@ -3,11 +3,12 @@
 
 import { rows } from "./api.js";
 import { kindOf, ownLink } from "./kinds.js";
-import { age, element, muted, option, parameters, section, table } from "./view.js";
+import { age, element, muted, option, parameters, section, state, table } from "./view.js";
 
 /** @typedef {import("./kinds.js").Columns} Columns */
 
 const PAGE = 50;
+const FORBIDDEN = 403;
 const SORTABLE = ["Name", "Status", "Age", "Node", "Restarts"];
 
 /** The cells of one row, by column. @param {Columns} columns @param {import("./api.js").Row} row */
@@ -22,16 +23,21 @@ export async function listing(resource, filter, isOptional = false) {
   const [sortKey, reverseKey, offsetKey] = ["sort", "reverse", "offset"].map((name) => `${resource}.${name}`);
   const sort = chosen.get(sortKey) ?? (resource === "events" ? "Age" : "Name");
   const [isReversed, offset] = [chosen.get(reverseKey) === "true", Number(chosen.get(offsetKey))];
-  const page = await rows(resource, { ...filter, sort, reverse: String(isReversed), offset: String(offset), limit: String(PAGE) }).catch((error) => {
-    if (!isOptional) throw error;
-  });
-  if (page && offset > 0 && offset >= page.total) {
+  let page;
+  try {
+    page = await rows(resource, { ...filter, sort, reverse: String(isReversed), offset: String(offset), limit: String(PAGE) });
+  } catch (error) {
+    if (!isOptional || !(error instanceof Error)) throw error;
+    // Without this notice, a failed read would look like an empty list.
+    return error.cause === FORBIDDEN ? [] : [section(title, state("warn", `Could not be read: ${error.message}`))];
+  }
+  if (offset > 0 && offset >= page.total) {
     // A search or a deletion has shortened the list.
     chosen.set(offsetKey, "0");
     history.replaceState(null, "", `${location.hash.split("?")[0]}?${chosen}`);
     return listing(resource, filter, isOptional);
   }
-  if (!page || (isOptional && page.total === 0)) return [];
+  if (isOptional && page.total === 0) return [];
   const { "": actions, ...others } = own;
   /** @type {Columns} */
   const columns = resource === "events" ? own : { Name: (item) => ownLink(resource, item), ...others, Age: (item) => age(item.metadata.creationTimestamp), ...(actions && { "": actions }) };
