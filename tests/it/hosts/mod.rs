@@ -59,5 +59,6 @@ fn a_worker_shares_its_host() {
     });
     devices::devices_stay_allocated_across_restarts(&cluster);
     resources::limits_of_the_host_are_enforced(&cluster);
+    resources::a_restart_removes_the_cgroup_of_an_unfinished_start(&cluster);
     shutdown::pods_stop_by_priority_and_return(&cluster);
 }

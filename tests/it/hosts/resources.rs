@@ -99,3 +99,17 @@ pub(super) fn limits_of_the_host_are_enforced(cluster: &Cluster) {
     });
     assert!(read("besteffort/cpu.weight", "cpu", "besteffort/cpu.shares") <= 2);
 }
+
+pub(super) fn a_restart_removes_the_cgroup_of_an_unfinished_start(cluster: &Cluster) {
+    let running = cluster.start_pod("bystander", pod("exec sleep 9999", &json!({})));
+    let kubelet_dir = std::path::PathBuf::from(cluster.worker_config()["kubeletDir"].as_str().unwrap());
+    let tag = kubelet_dir.parent().unwrap().file_name().unwrap().to_str().unwrap();
+    let classes = ["", "/cpu"].map(|controller| format!("/sys/fs/cgroup{controller}/balsa/{tag}/besteffort"));
+    let class = classes.iter().map(std::path::Path::new).find(|class| class.exists()).unwrap();
+    let unused = class.join("pod0f8fad5b-d9cb-469f-a165-70867728950e");
+    std::fs::create_dir(&unused).unwrap();
+    cluster.restart_worker();
+    cluster.wait("the unused cgroup to be removed", PATIENCE, || !unused.exists());
+    assert!(class.join(format!("pod{}", running["metadata"]["uid"].as_str().unwrap())).exists());
+    cluster.ok(&["delete", "pod", "bystander"]);
+}

@@ -249,6 +249,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     if let Some((daemon, _)) = &mut daemon {
         daemon.report_to(&runtime);
     }
+    runtime.remove_unused_cgroups().await;
     // The guard kills a pod by its cgroup.
     let can_fence = !uses_systemd || !runtime.has_pods_without_cgroups().await?;
     if !can_fence {

@@ -86,6 +86,16 @@ impl Tree {
         [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort].map(|qos| self.pod(qos, uid))
     }
 
+    /// The UID of the pod that has this cgroup. `None` for any other cgroup.
+    pub(crate) fn uid_of(&self, group: &str) -> Option<String> {
+        let (_, name) = group.rsplit_once("pod")?;
+        let uid = name.trim_end_matches(".slice").replace('_', "-");
+        if uid.contains('/') || !self.places_of(&uid).iter().any(|place| place == group) {
+            return None;
+        }
+        Some(uid)
+    }
+
     /// The cgroup of a pod that a worker of feature level 1 or 2 started. With systemd, all of them share the node's.
     pub(crate) fn older_pod(&self, uid: &str) -> String {
         if slice(&self.node).is_some() { self.node.clone() } else { self.pod(Qos::Guaranteed, uid) }
@@ -256,6 +266,21 @@ mod tests {
             "/b.slice/b-1.slice/b-1-burstable.slice/b-1-burstable-poda_b.slice/cri-containerd-c.scope"
         );
         assert_eq!(Tree { node: "/b.slice/b-1.slice".into() }.top(), "/b.slice");
+    }
+
+    #[test]
+    fn only_the_cgroup_of_a_pod_has_a_uid() {
+        for node in ["/balsa/1", "/b.slice/b-1.slice"] {
+            let tree = Tree { node: node.into() };
+            for group in tree.places_of("a-b") {
+                assert_eq!(tree.uid_of(&group).as_deref(), Some("a-b"));
+                assert_eq!(tree.uid_of(&container(&group, "c")), None);
+            }
+            let foreign = Tree { node: "/balsa/2".into() }.pod(Qos::Guaranteed, "a-b");
+            for group in [tree.class(Qos::Burstable), format!("{}/poda-b", tree.jobs()), foreign] {
+                assert_eq!(tree.uid_of(&group), None, "{group}");
+            }
+        }
     }
 
     #[test]

@@ -57,6 +57,28 @@ impl ContainerdRuntime {
         }
     }
 
+    /// Removes the empty cgroups of pods without a sandbox, which a worker leaves if it exits while it starts or removes
+    /// one. No pod may be starting during this call.
+    pub async fn remove_unused_cgroups(&self) {
+        if let Err(error) = self.sandboxes().await {
+            return tracing::warn!(%error, "cannot check for unused cgroups");
+        }
+        let (tree, used) = (self.tree(), self.cgroups.lock().clone());
+        let remove = move || {
+            for relative in cgroup::below(&tree.node) {
+                let group = format!("{}/{}", tree.node, relative.display());
+                let is_unused = tree.uid_of(&group).is_some_and(|uid| !used.contains_key(&uid));
+                if is_unused && matches!(cgroup::is_populated(&group), Ok(false)) {
+                    cgroup_tree::remove(&group)?;
+                }
+            }
+            Ok(())
+        };
+        if let Err(error) = off_thread(remove).await {
+            tracing::warn!(%error, "failed to remove an unused cgroup");
+        }
+    }
+
     pub(super) async fn limit_classes(&self, node: NodeLimits) -> Result<(), Error> {
         let tree = self.tree();
         let weighted =
