@@ -8,7 +8,9 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 19] = [
+const BRAINS: [&str; 21] = [
+    "moves",
+    "mover",
     "mesh",
     "edge-config",
     "oci",

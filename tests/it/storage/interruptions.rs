@@ -177,6 +177,7 @@ impl Bench<'_> {
             }
             Operation::Unpublish => self.delete(&["pod", "target"]),
             Operation::Release => self.delete(&["pod", "csi"]),
+            Operation::Send | Operation::Receive | Operation::Rename => unreachable!("`moves` interrupts these"),
         }
         String::new()
     }

@@ -2,6 +2,7 @@
 
 mod envelope;
 pub mod health;
+mod move_plans;
 mod observe;
 mod placement;
 mod search;

@@ -42,6 +42,13 @@ impl Observe for ObserveService {
             .map_err(|status| to_tonic(&status))
     }
 
+    async fn plan_move(&self, raw: tonic::Request<pb::PlanMoveRequest>) -> Result<Response<pb::MovePlan>, Status> {
+        crate::move_plans::plan(&self.front, &sender_to("PlanMove", &raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
     async fn plan(&self, raw: tonic::Request<pb::PlanRequest>) -> Result<Response<pb::PlanResponse>, Status> {
         crate::placement::plan(&self.front, &sender_to("Plan", &raw)?, raw.into_inner())
             .await

@@ -111,6 +111,49 @@ pub fn with_status(budget: &Record, view: &View, now: Timestamp) -> Value {
     budget
 }
 
+/// Why the budgets do not allow the eviction of several pods at the same time.
+#[derive(Debug, PartialEq)]
+pub struct Obstacle {
+    pub message: String,
+    /// It remains when all pods are healthy.
+    pub is_lasting: bool,
+}
+
+pub fn obstacles(pods: &[&Arc<Record>], view: &View, now: Timestamp) -> Vec<Obstacle> {
+    let (mut found, mut by_budget) = (Vec::new(), BTreeMap::<&Key, (&Arc<Record>, Vec<&Arc<Record>>)>::new());
+    let is_running =
+        |pod: &&&Arc<Record>| pod.header.deletion.is_none() && pod.header.phase.as_deref() == Some("Running");
+    for pod in pods.iter().filter(is_running) {
+        match budgets_of(pod, view).collect::<Vec<_>>()[..] {
+            [] => {}
+            [budget] => by_budget.entry(&budget.key).or_insert((budget, Vec::new())).1.push(pod),
+            _ => {
+                let message = format!("pod {} has more than one PodDisruptionBudget; keep only one", pod.key.name);
+                found.push(Obstacle { message, is_lasting: true });
+            }
+        }
+    }
+    for (budget, selected) in by_budget.into_values() {
+        let counts = count(budget.view(), view);
+        let n_healthy = selected.iter().filter(|pod| is_healthy(pod)).count() as i64;
+        if n_healthy <= counts.allowed() && selected.iter().all(|pod| charge(pod, view, now).is_ok()) {
+            continue;
+        }
+        let (name, n_pods) = (&budget.key.name, selected.len() as i64);
+        let n_at_best = if counts.problem.is_some() { 0 } else { (counts.expected - counts.desired).max(0) };
+        let is_lasting = n_at_best < n_pods;
+        let message = if is_lasting {
+            format!(
+                "PodDisruptionBudget {name} allows {n_at_best} pods to stop, and the move stops {n_pods}; relax the budget"
+            )
+        } else {
+            format!("PodDisruptionBudget {name} needs {} healthy pods, and has {}", counts.desired, counts.healthy)
+        };
+        found.push(Obstacle { message, is_lasting });
+    }
+    found
+}
+
 /// Decides whether a pod may be evicted. Returns the write to its budget, if the eviction uses the budget.
 pub(crate) fn charge(pod: &Record, view: &View, now: Timestamp) -> Result<Option<Op>, Status> {
     if pod.header.deletion.is_some() || matches!(pod.header.phase.as_deref(), Some("Pending" | "Succeeded" | "Failed"))

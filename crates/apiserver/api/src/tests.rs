@@ -9,6 +9,7 @@ mod guards;
 mod hooks;
 mod levels;
 mod lists;
+mod moves;
 mod parity;
 mod pod_security;
 mod refusals;

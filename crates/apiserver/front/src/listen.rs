@@ -114,6 +114,10 @@ pub fn is_registry_path(path: &str) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub struct OnListener;
 
+/// An extension of a request whose connection has the certificate of a retired worker.
+#[derive(Clone, Copy, Debug)]
+pub struct Retired;
+
 /// Spawns the streams of HTTP/2 connections.
 #[derive(Clone, Copy)]
 struct Streams {
@@ -158,10 +162,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
         tokio::spawn(async move {
             let shaking = handshake(stream, peer, acceptor, served.intake, ends.stop.clone());
             let Some(Some(mut stream)) = ticket.unless_displaced(shaking).await else { return };
-            let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let mut presented = certificate.and_then(|der| Presented::parse(der).ok()).map(Arc::new);
-            // The holder of a revoked certificate is anonymous, and gets the status 401.
-            presented.take_if(|presented| served.standing.borrow().is_revoked(presented));
+            let (presented, is_retired) = identify(&stream, &served);
             if let Some(protocol) = served.other_protocol.clone()
                 && stream.get_ref().1.alpn_protocol() == Some(protocol.name())
             {
@@ -191,7 +192,8 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
                 // A listener of both families shows an IPv4 address mapped into IPv6.
                 let own = stream.get_ref().0.get_ref().local_addr().map(|address| address.ip().to_canonical()).ok();
                 let (transfers, is_transferring) = (served.transfers.clone(), Arc::new(Notify::new()));
-                let client = Client { peer, presented, on_listener, is_transferring: is_transferring.clone() };
+                let client =
+                    Client { peer, presented, is_retired, on_listener, is_transferring: is_transferring.clone() };
                 let connection = connection(stream, client, served, ends.stop);
                 tokio::select! {
                     () = move_when(&is_transferring, transfers, Box::pin(connection)) => {}
@@ -210,10 +212,21 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
 
 type Stream = TlsStream<BufReader<TcpStream>>;
 
+/// The client's certificate, and whether it is a retired worker's.
+fn identify(stream: &Stream, served: &Served) -> (Option<Arc<Presented>>, bool) {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let Some(presented) = certificate.and_then(|der| Presented::parse(der).ok()) else { return (None, false) };
+    let standing = served.standing.borrow();
+    let is_retired = standing.is_retired(&presented);
+    // The holder of a revoked certificate is anonymous, and gets the status 401.
+    (if standing.is_revoked(&presented) { None } else { Some(Arc::new(presented)) }, is_retired)
+}
+
 /// The other end of a connection.
 struct Client {
     peer: SocketAddr,
     presented: Option<Arc<Presented>>,
+    is_retired: bool,
     on_listener: bool,
     is_transferring: Arc<Notify>,
 }
@@ -298,6 +311,9 @@ async fn connection(stream: Stream, client: Client, served: Served, mut stop: wa
             request.extensions_mut().insert(presented.clone());
         }
         request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
+        if client.is_retired {
+            request.extensions_mut().insert(Retired);
+        }
         if client.on_listener {
             request.extensions_mut().insert(OnListener);
         }

@@ -229,6 +229,8 @@ pub struct Volume {
     pub driver: String,
     /// The node that holds a built-in volume.
     pub node: Option<String>,
+    /// No pod may start on it, because its move is about to end.
+    pub is_held: bool,
     class: String,
     attributes_class: String,
     pub bytes: i64,
@@ -251,6 +253,7 @@ impl Volume {
             claim: PersistentVolume::of(&volume).spec().claim_ref().present().map(reference),
             driver: PersistentVolume::of(&volume).spec().csi().driver().into(),
             node: volume.annotation(SELECTED_NODE).map(String::from),
+            is_held: volumes::moves::is_held(Object::of(&volume)),
             class: class_name(&volume).into(),
             attributes_class: PersistentVolume::of(&volume).spec().volume_attributes_class_name().into(),
             bytes: bytes(&PersistentVolume::of(&volume).spec().capacity().storage().tree()),
@@ -334,7 +337,10 @@ impl Class {
     }
 
     pub fn can_provision_on(&self, labels: &Labels) -> bool {
-        self.provisioner != NO_PROVISIONER
-            && (self.topologies.is_empty() || self.topologies.iter().any(|topology| topology.matches(labels)))
+        self.provisioner != NO_PROVISIONER && self.allows_topology(labels)
+    }
+
+    pub fn allows_topology(&self, labels: &Labels) -> bool {
+        self.topologies.is_empty() || self.topologies.iter().any(|topology| topology.matches(labels))
     }
 }

@@ -42,6 +42,8 @@ pub struct Standing {
     pub bundle: String,
     /// The lowest valid generation of each revoked user name.
     pub revoked: BTreeMap<String, u64>,
+    /// The same for the certificates of retired workers, which are also revoked.
+    pub retired: BTreeMap<String, u64>,
 }
 
 impl Standing {
@@ -49,6 +51,11 @@ impl Standing {
     pub fn is_revoked(&self, presented: &Presented) -> bool {
         let lowest = self.revoked.get(&presented.identity.user).copied().unwrap_or(0);
         presented.generation < lowest && !authz::roles::has(&presented.identity, Role::Master)
+    }
+
+    pub fn is_retired(&self, presented: &Presented) -> bool {
+        let lowest = self.retired.get(&presented.identity.user).copied().unwrap_or(0);
+        presented.generation < lowest && self.is_revoked(presented)
     }
 
     /// Whether one of the trusted CAs issued the certificate, and it has not expired.
@@ -67,6 +74,26 @@ mod tests {
     use trust::{Ca, Trust};
 
     #[test]
+    fn only_the_host_that_was_retired_is_told_so() {
+        crate::tls::install_provider();
+        let crate::Credential { certificate, key } = Authority::generate("c").unwrap().credential;
+        let mut trust = Trust { signer: Ca { certificate, key }, ..Trust::default() };
+        let issue = |trust: &Trust| {
+            let issued = Authority::of(&trust.signer, trust).issue(Role::Worker, "a", &[]).unwrap();
+            Presented::parse(&CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()).unwrap()
+        };
+        let retired = issue(&trust);
+        crate::join_tokens::revoke_worker(&mut trust, "a", Timestamp(5)).unwrap();
+        trust.mark_retired("a");
+        let revoked = issue(&trust);
+        crate::join_tokens::revoke_worker(&mut trust, "a", Timestamp(6)).unwrap();
+        let current = issue(&trust);
+        let standing =
+            Standing { bundle: trust.bundle(), revoked: trust.extras.revoked, retired: trust.extras.retired };
+        assert_eq!([&retired, &revoked, &current].map(|one| standing.is_retired(one)), [true, false, false]);
+    }
+
+    #[test]
     fn a_revocation_covers_the_earlier_certificates_of_one_name() {
         crate::tls::install_provider();
         let crate::Credential { certificate, key } = Authority::generate("c").unwrap().credential;
@@ -83,7 +110,8 @@ mod tests {
         trust.revoke("alice", Timestamp(1));
         let third = issue(&trust, Role::Reader, "alice");
 
-        let standing = Standing { bundle: trust.bundle(), revoked: trust.extras.revoked.clone() };
+        let standing =
+            Standing { bundle: trust.bundle(), revoked: trust.extras.revoked.clone(), ..Standing::default() };
         let revoked = [&first, &second, &third, &other, &master].map(|one| standing.is_revoked(one));
         assert_eq!(revoked, [true, true, false, false, false]);
         assert!(standing.trusts(&third));

@@ -17,6 +17,8 @@ pub const NAME: &str = "balsa-cluster";
 pub const SINCE: u32 = 3;
 /// The entry of the workers' feed that holds the step of the CA rotation.
 pub const FEED_KEY: &str = "trust";
+/// The gRPC metadata with which a master rejects the certificate of a retired worker.
+pub const RETIRED_METADATA: &str = "balsa-retired";
 const EXTRAS: &str = "trust.json";
 /// Starts the first line of a bundle. PEM parsers ignore text outside the blocks.
 const STEP_PREFIX: &str = "# Balsa CA rotation step ";
@@ -68,6 +70,9 @@ pub struct Extras {
     pub rotation: Rotation,
     /// For each revoked user name, the lowest generation of certificates that is valid.
     pub revoked: BTreeMap<String, u64>,
+    /// For each user name of a retired worker, the generation below which a certificate is that of the retired host.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired: BTreeMap<String, u64>,
     pub tokens: Vec<JoinToken>,
     /// By role. A default token without an entry does not expire.
     pub lifetimes: BTreeMap<String, Lifetime>,
@@ -80,6 +85,10 @@ pub struct Trust {
     pub master_token: String,
     pub worker_token: String,
     pub extras: Extras,
+}
+
+fn worker_user(node: &str) -> String {
+    format!("system:node:{node}")
 }
 
 pub fn key() -> Key {
@@ -183,6 +192,18 @@ impl Trust {
     pub fn revoke(&mut self, user: &str, now: Timestamp) {
         let generation = self.extras.revoked.entry(user.into()).or_default();
         *generation = generation.saturating_add(1).max(now.0.unsigned_abs());
+    }
+
+    /// Marks the revoked certificates of a node as those of a retired host, whose worker must stop its pods.
+    pub fn mark_retired(&mut self, node: &str) {
+        let user = worker_user(node);
+        let generation = self.extras.revoked.get(&user).copied().unwrap_or(0);
+        self.extras.retired.insert(user, generation);
+    }
+
+    /// It stays true after another host has joined under the name.
+    pub fn has_retired(&self, node: &str) -> bool {
+        self.extras.retired.contains_key(&worker_user(node))
     }
 }
 

@@ -41,7 +41,7 @@ impl Call {
             Request::Progress(percent) => Some(Call::Progress(job, percent)),
             Request::Repository => Some(Call::Credentials(job)),
             Request::CreateRepository => Some(Call::MayCreateRepository(job)),
-            Request::Connect(_) => None,
+            Request::Connect(_) | Request::Copied(_) => None,
             Request::Finished(result) => Some(Call::Finished(job, result)),
         }
     }
@@ -73,7 +73,7 @@ impl Call {
 
 pub fn encode_response(result: Result<Response, Error>) -> Result<Value, String> {
     match result.map_err(|error| error.to_string())? {
-        Response::Done | Response::Address(_) => Ok(Value::Null),
+        Response::Done | Response::Address(_) | Response::Use(_) => Ok(Value::Null),
         Response::Repository { credentials, .. } => Ok(json!(credentials)),
         Response::Turn(is_granted) => Ok(is_granted.into()),
     }

@@ -13,6 +13,10 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
 pub const CAPABILITY: &str = "volume-jobs";
+/// The channel of the first frame of a stream that a worker opens for `Work::Receive`.
+pub const TRANSFER_CHANNEL: u32 = 1;
+/// The type of the stream that the master then requests from the sender. Its parameters are `uid` and `attempt`.
+pub const TRANSFER_STREAM: &str = "move";
 
 /// The object that asks for a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -54,6 +58,43 @@ pub enum Work {
         started_ms: i64,
         keep: u32,
     },
+    Send(Transfer),
+    /// The job's handle is that of the new copy.
+    Receive(Transfer),
+    /// Give the received copy the handle under which pods mount it.
+    Adopt {
+        handle: String,
+    },
+    /// Give the old copy the handle of its own record.
+    SetAside {
+        handle: String,
+    },
+}
+
+/// One attempt to copy a volume to another node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub attempt: u32,
+    /// The handle under which pods mount the volume.
+    pub volume: String,
+    /// Its capacity.
+    pub bytes: u64,
+    pub is_block: bool,
+    pub bytes_per_second: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct FirstPass {
+    pub bytes: u64,
+    pub milliseconds: u64,
+}
+
+/// How far the masters are with stopping the pods of a volume.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum VolumeUse {
+    Running,
+    Stopping,
+    Stopped,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,6 +131,8 @@ pub enum Request {
     /// Asks whether this backup may create its repository now. restic corrupts one that two processes create.
     CreateRepository,
     Connect(Destination),
+    /// The volume has been copied while it was in use. Asks for its pods to be stopped.
+    Copied(FirstPass),
     Finished(Result<Outcome, String>),
 }
 
@@ -105,6 +148,7 @@ pub enum Response {
     },
     Turn(bool),
     Address(SocketAddr),
+    Use(VolumeUse),
 }
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Converts jobs, requests and responses to and from the messages of `proto/dispatch.proto`.
 
-use crate::{Destination, Error, Job, Outcome, Request, Response, Subject, Work};
+use crate::{Destination, Error, FirstPass, Job, Outcome, Request, Response, Subject, Transfer, VolumeUse, Work};
 use objects::volumes::backup::Stored;
 use objects::volumes::protocol::Source;
 use protos::dispatch as pb;
@@ -9,6 +9,16 @@ use protos::dispatch::{volume_creation, volume_job, volume_job_request, volume_j
 
 fn unknown(what: &str) -> Error {
     Error::Rejected(format!("the {what} is not known; upgrade the older member"))
+}
+
+fn encode_transfer(Transfer { attempt, volume, bytes, is_block, bytes_per_second }: Transfer) -> pb::VolumeTransfer {
+    pb::VolumeTransfer { attempt, volume, bytes, block: is_block, bytes_per_second }
+}
+
+fn decode_transfer(
+    pb::VolumeTransfer { attempt, volume, bytes, block, bytes_per_second }: pb::VolumeTransfer,
+) -> Transfer {
+    Transfer { attempt, volume, bytes, is_block: block, bytes_per_second }
 }
 
 impl From<Job> for pb::VolumeJob {
@@ -27,6 +37,10 @@ impl From<Job> for pb::VolumeJob {
             Work::Delete => volume_job::Work::Delete(true),
             Work::Snapshot { of } => volume_job::Work::Snapshot(of),
             Work::Backup { started_ms, keep } => volume_job::Work::Backup(pb::VolumeBackup { started_ms, keep }),
+            Work::Send(transfer) => volume_job::Work::Send(encode_transfer(transfer)),
+            Work::Receive(transfer) => volume_job::Work::Receive(encode_transfer(transfer)),
+            Work::Adopt { handle } => volume_job::Work::Adopt(handle),
+            Work::SetAside { handle } => volume_job::Work::SetAside(handle),
         };
         let Subject { kind, namespace, name, uid } = subject;
         pb::VolumeJob { kind: kind.into(), namespace, name, uid, driver, handle, work: Some(work) }
@@ -53,6 +67,10 @@ impl TryFrom<pb::VolumeJob> for Job {
             volume_job::Work::Delete(_) => Work::Delete,
             volume_job::Work::Snapshot(of) => Work::Snapshot { of },
             volume_job::Work::Backup(pb::VolumeBackup { started_ms, keep }) => Work::Backup { started_ms, keep },
+            volume_job::Work::Send(transfer) => Work::Send(decode_transfer(transfer)),
+            volume_job::Work::Receive(transfer) => Work::Receive(decode_transfer(transfer)),
+            volume_job::Work::Adopt(handle) => Work::Adopt { handle },
+            volume_job::Work::SetAside(handle) => Work::SetAside { handle },
         };
         let kind = job.kind.try_into().map_err(|_| unknown("kind of object"))?;
         let subject = Subject { kind, namespace: job.namespace, name: job.name, uid: job.uid };
@@ -86,6 +104,7 @@ pub fn encode_request(id: u64, job: Job, request: Request) -> pb::VolumeJobReque
         Request::Connect(Destination { host, port, is_local }) => {
             Wire::Connect(pb::VolumeDestination { host, port: port.into(), local: is_local })
         }
+        Request::Copied(FirstPass { bytes, milliseconds }) => Wire::Copied(pb::VolumeFirstPass { bytes, milliseconds }),
         Request::Finished(Ok(outcome)) => Wire::Succeeded(encode_outcome(outcome)),
         Request::Finished(Err(why)) => Wire::Failed(why),
     };
@@ -103,6 +122,7 @@ pub fn decode_request(message: pb::VolumeJobRequest) -> Result<(Job, Request), E
             port: port.try_into().map_err(|_| "the port is invalid")?,
             is_local: local,
         }),
+        Wire::Copied(pb::VolumeFirstPass { bytes, milliseconds }) => Request::Copied(FirstPass { bytes, milliseconds }),
         Wire::Succeeded(outcome) => Request::Finished(Ok(decode_outcome(outcome))),
         Wire::Failed(why) => Request::Finished(Err(why)),
     };
@@ -120,6 +140,9 @@ pub fn encode_response(id: u64, result: Result<Response, Error>) -> pb::VolumeJo
         }),
         Ok(Response::Turn(is_granted)) => Wire::Turn(is_granted),
         Ok(Response::Address(address)) => Wire::Address(address.to_string()),
+        Ok(Response::Use(VolumeUse::Running)) => Wire::VolumeUse(pb::VolumeUse::Running.into()),
+        Ok(Response::Use(VolumeUse::Stopping)) => Wire::VolumeUse(pb::VolumeUse::Stopping.into()),
+        Ok(Response::Use(VolumeUse::Stopped)) => Wire::VolumeUse(pb::VolumeUse::Stopped.into()),
         Err(Error::Withdrawn) => Wire::Withdrawn(true),
         Err(Error::Rejected(why)) => Wire::Rejected(why),
         Err(Error::Unavailable(why)) => Wire::Unavailable(why),
@@ -136,6 +159,12 @@ pub fn decode_response(message: pb::VolumeJobResponse) -> Result<Response, Error
         }
         Wire::Turn(is_granted) => Ok(Response::Turn(is_granted)),
         Wire::Address(address) => address.parse().map(Response::Address).map_err(|_| unknown("form of the address")),
+        Wire::VolumeUse(number) => match pb::VolumeUse::try_from(number) {
+            Ok(pb::VolumeUse::Running) => Ok(Response::Use(VolumeUse::Running)),
+            Ok(pb::VolumeUse::Stopping) => Ok(Response::Use(VolumeUse::Stopping)),
+            Ok(pb::VolumeUse::Stopped) => Ok(Response::Use(VolumeUse::Stopped)),
+            Ok(pb::VolumeUse::Unspecified) | Err(_) => Err(unknown("use of the volume")),
+        },
         Wire::Withdrawn(_) => Err(Error::Withdrawn),
         Wire::Rejected(why) => Err(Error::Rejected(why)),
         Wire::Unavailable(why) => Err(Error::Unavailable(why)),
@@ -153,7 +182,12 @@ mod tests {
         let backups = vec![Stored { id: "1".into(), time: "t".into() }];
         let outcome =
             |check| Outcome { bytes: 2, repository: "r".into(), backups: backups.clone(), check, ..Outcome::default() };
+        let transfer = Transfer { attempt: 1, volume: "v".into(), bytes: 2, is_block: true, bytes_per_second: 3 };
         let cases = [
+            (Work::Send(transfer.clone()), Request::Copied(FirstPass { bytes: 1, milliseconds: 2 })),
+            (Work::Receive(transfer), Request::Progress(7)),
+            (Work::Adopt { handle: "a".into() }, Request::Progress(0)),
+            (Work::SetAside { handle: "a".into() }, Request::Progress(0)),
             (Work::Release { token: 0 }, Request::Progress(0)),
             (create(Source::Empty), Request::Repository),
             (create(Source::Image("h".into())), Request::CreateRepository),
@@ -176,6 +210,9 @@ mod tests {
                 namespace: "n".into(),
             }),
             Ok(Response::Turn(false)),
+            Ok(Response::Use(VolumeUse::Running)),
+            Ok(Response::Use(VolumeUse::Stopping)),
+            Ok(Response::Use(VolumeUse::Stopped)),
             Ok(Response::Address("[::1]:9".parse().unwrap())),
             Err(Error::Withdrawn),
             Err(Error::Rejected("a".into())),

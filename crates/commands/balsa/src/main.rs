@@ -284,19 +284,28 @@ fn leave(code: u8) -> ! {
     }
 }
 
+/// Runs a helper process of the worker, before anything else is set up: a sandbox must cost next to nothing.
+fn run_helper() -> Option<u8> {
+    let argument = || std::env::args().nth(2).unwrap_or_default();
+    match std::env::args_os().nth(1)?.to_str()? {
+        "pause" => pause::run(),
+        disks::WATCHDOG_COMMAND => {
+            let thawed = disks::run_watchdog(&argument());
+            Some(thawed.inspect_err(|error| eprintln!("cannot thaw a volume: {error:#}")).is_err().into())
+        }
+        disks::transfer::HELPER_COMMAND => Some(disks::transfer::run_helper().is_err().into()),
+        runtime::copy::confined::COMMAND => {
+            runtime::copy::confined::run(&argument());
+            Some(0)
+        }
+        _ => None,
+    }
+}
+
 /// Returns the exit code.
 fn run() -> u8 {
-    // First of all: a sandbox must cost next to nothing.
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == "pause") {
-        pause::run();
-    }
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == disks::WATCHDOG_COMMAND) {
-        let thawed = disks::run_watchdog(&std::env::args().nth(2).unwrap_or_default());
-        return thawed.inspect_err(|error| eprintln!("cannot thaw a volume: {error:#}")).is_err().into();
-    }
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == runtime::copy::confined::COMMAND) {
-        runtime::copy::confined::run(&std::env::args().nth(2).unwrap_or_default());
-        return 0;
+    if let Some(code) = run_helper() {
+        return code;
     }
     // Those that outlive whoever started them keep nothing of his open.
     if std::env::args_os().nth(1).is_some_and(|verb| ["master", "worker", "process-shim"].iter().any(|v| verb == *v)) {

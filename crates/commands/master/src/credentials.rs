@@ -60,8 +60,8 @@ impl Files {
     }
 
     fn standing(&self, store: &Store) -> Standing {
-        let revoked = Trust::of(&store.view()).map(|trust| trust.extras.revoked.clone());
-        Standing { bundle: self.bundle.clone(), revoked: revoked.unwrap_or_default() }
+        let extras = Trust::of(&store.view()).map(|trust| trust.extras.clone()).unwrap_or_default();
+        Standing { bundle: self.bundle.clone(), revoked: extras.revoked, retired: extras.retired }
     }
 }
 

@@ -154,6 +154,11 @@ fn rejection(request: &Request) -> Option<tonic::Status> {
     let path = request.uri().path().trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
     Some(match may_call(caller(request), service, method).err()? {
+        Refusal::NoCertificate if request.extensions().get::<front::listen::Retired>().is_some() => {
+            let mut status = tonic::Status::unauthenticated("this worker was retired");
+            status.metadata_mut().insert(trust::RETIRED_METADATA, tonic::metadata::MetadataValue::from_static("true"));
+            status
+        }
         Refusal::NoCertificate => {
             tonic::Status::unauthenticated("a client certificate issued by this cluster, or a valid token, is required")
         }

@@ -253,7 +253,8 @@ pub struct WorkerConfig {
     /// TCP ports of the ingress proxy. 0 disables a port. Default: `httpPort` 80 and `httpsPort` 443.
     #[serde(default)]
     pub ingress: netd::IngressPorts,
-    /// TCP port on `address` and loopback for the kubelet's monitoring pages. 0 disables it. Ignored by the process runtime.
+    /// TCP port on `address` and loopback for the kubelet's monitoring pages, and for the volumes that move from this node.
+    /// 0 disables it, and sends those volumes through the masters. Ignored by the process runtime.
     /// Default: 10250.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics_port: Option<u16>,

@@ -20,6 +20,8 @@ pub const BOOT_ID: &str = "boot-id";
 /// A worker's file that keeps it stopped after another host was found running under its name. Without it, a clone would
 /// take the name, with its old copy of the volumes, the next time that the original restarts.
 pub const DUPLICATE: &str = "duplicate";
+/// A master has rejected this worker as retired. It stays stopped until it joins again.
+pub const RETIRED: &str = "retired";
 /// Holds the highest feature level that a master reports, from `balsa upgrade` until `balsa upgrade finish`.
 pub const LEVEL_HOLD: &str = "level-hold";
 

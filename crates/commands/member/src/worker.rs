@@ -3,7 +3,7 @@
 use crate::auto_runtime;
 use crate::config::{Join, WorkerConfig};
 use crate::encryption::Stored;
-use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity};
+use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity, RETIRED};
 use crate::image_source;
 use crate::join;
 use crate::renewal;
@@ -36,22 +36,36 @@ pub fn run(path: &Path) -> Result<()> {
     let _held = dir.hold_as_worker()?;
     crate::reserve::adjust(&dir);
     site.end_earlier_runtime()?;
-    if found == Found::Nothing || dir.read(DUPLICATE)?.is_none() {
+    let mut is_retired = found != Found::Nothing && dir.read(RETIRED)?.is_some();
+    if found == Found::Nothing || (dir.read(DUPLICATE)?.is_none() && !is_retired) {
         let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
         let ended = worker.block_on(serve(config.clone(), dir.clone(), (site, found), session.handle().clone()));
         // A call on a dead NFS mount never returns.
         worker.shutdown_timeout(ENDING_MAX);
-        if ended? == agent::Ended::Stopped {
-            return Ok(());
+        match ended? {
+            agent::Ended::Stopped => return Ok(()),
+            agent::Ended::Duplicate => {}
+            agent::Ended::Retired => is_retired = true,
         }
     }
-    let stopped = cli_support::multi_thread("worker", 1)?.block_on(stop_pods(&config, &dir));
+    let runtime = cli_support::multi_thread("worker", 1)?;
+    let stopped = runtime.block_on(stop_pods(&config, &dir));
+    let stopped =
+        stopped.map_or_else(|error| format!("failed to stop its pods ({error:#})"), |()| "stopped its pods".into());
+    if is_retired {
+        runtime.block_on(stop_network(&dir));
+        bail!(
+            "node {} was retired, so this worker has {stopped} and stays stopped. Its volumes are unchanged, and `balsa \
+             doctor` lists them. Disable the service, or see \"Retire a host\" in docs/operations/runbooks.md to join again",
+            config.name
+        );
+    }
     bail!(
         "another host is running as node {}, so this worker has {} and stays stopped. Its volumes are unchanged. If \
          this host is a clone, empty {} and give it another `name`. If it is the original, stop the other host, and \
          delete {}",
         config.name,
-        stopped.map_or_else(|error| format!("failed to stop its pods ({error:#})"), |()| "stopped its pods".into()),
+        stopped,
         dir.0.display(),
         dir.path(DUPLICATE).display()
     )
@@ -74,6 +88,19 @@ async fn stop_pods(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
     agent::caches::forget_pods(&dir.0).context("removing the stored pods")?;
     // The remedy is to empty the directory, and `rm` crosses mounts.
     agent::caches::unmount_pods(&dir.0).context("unmounting the pods' volumes")
+}
+
+/// Ends the ingress proxy, and removes the rules for the addresses and ports of Services.
+async fn stop_network(dir: &DataDir) {
+    let Some(run_dir) = dir.run_dir().ok().filter(|run_dir| run_dir.exists()) else { return };
+    if netd::edge::is_running(&run_dir)
+        && let Err(error) = netd::edge::retire(&run_dir)
+    {
+        tracing::warn!(%error, "cannot stop the ingress proxy");
+    }
+    if let Err(error) = netd::clear_rules().await {
+        tracing::warn!(%error, "cannot remove the rules of Services");
+    }
 }
 
 /// `balsa edge`.
@@ -301,6 +328,24 @@ fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::K
     Ok(keys)
 }
 
+/// Keeps the next start from running the stored pods.
+fn record_rejection(dir: &DataDir, ended: agent::Ended) {
+    let file = match ended {
+        agent::Ended::Stopped => return,
+        agent::Ended::Duplicate => DUPLICATE,
+        agent::Ended::Retired => RETIRED,
+    };
+    if let Err(error) = dir.write(file, "") {
+        tracing::warn!(error = %format!("{error:#}"), file, "cannot record that this worker must stay stopped");
+    }
+}
+
+/// The volumes in a worker's data directory that no PersistentVolume stands for, and whether the worker was retired.
+pub fn unlisted_volumes(dir: &DataDir) -> Result<(Vec<std::path::PathBuf>, bool)> {
+    let is_retired = dir.read(RETIRED)?.is_some();
+    Ok((agent::unlisted_volumes::paths(&dir.0, is_retired)?, is_retired))
+}
+
 /// Reports to systemd once a master has registered the Node, or has been awaited for a while.
 async fn report_start(mut session_master: tokio::sync::watch::Receiver<String>) {
     if service::waiting_for_peers(WAITING, session_master.changed()).await.is_ok() {
@@ -329,6 +374,7 @@ async fn serve(
             // First, so that the identity is never taken for that of another cluster.
             site.reset();
             dir.remove(DUPLICATE)?;
+            dir.remove(RETIRED)?;
             dir.remove(tunnel::keys::FILE)?;
             dir.save_identity(&identity)?;
             identity
@@ -438,9 +484,7 @@ async fn serve(
         () = supervise(containers.daemon) => {}
         ended = &mut agent => {
             let ended = ended?;
-            if ended == agent::Ended::Duplicate && let Err(error) = dir.write(DUPLICATE, "") {
-                tracing::warn!(error = %format!("{error:#}"), "cannot record that this worker is a duplicate");
-            }
+            record_rejection(&dir, ended);
             return Ok(ended);
         }
     }

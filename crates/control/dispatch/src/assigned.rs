@@ -217,11 +217,12 @@ fn references(pod: Pod, view: &View) -> BTreeSet<Key> {
             .map(|claim| claim.view::<PersistentVolumeClaim>())
             .filter(|claim| claim.status().phase() == ClaimPhase::Bound);
         let volume = claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.spec().volume_name()));
-        // A pod that names its node has bypassed the scheduler's check of the volume's node affinity.
+        // A pod that names its node has bypassed the scheduler's checks of the volume's node affinity, and of its move.
         let node = view.get(&Key::new(registry::NODE, "", pod.spec().node_name()));
         let is_elsewhere = |key: &Key| {
             let allows = |(volume, node): (&Arc<Record>, &Arc<Record>)| {
-                objects::storage::Volume::of(volume).allows(&node.key.name, &node.header.labels)
+                let volume = objects::storage::Volume::of(volume);
+                volume.allows(&node.key.name, &node.header.labels) && !volume.is_held
             };
             pod.status().phase() == PodPhase::Pending && !view.get(key).zip(node).is_none_or(allows)
         };

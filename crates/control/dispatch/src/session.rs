@@ -7,7 +7,7 @@ use crate::tokens::Issuer;
 use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, tunnels};
 use front::Front;
 use front::listen::Caller;
-use front::workers::Frame;
+use front::workers::{Frame, WorkerStream, Workers};
 use futures::{Stream, StreamExt};
 use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_SHARING, CAPABILITY_TOKENS};
 use objects::{Key, Revision, registry};
@@ -140,6 +140,19 @@ impl DispatchService {
     }
 }
 
+impl DispatchService {
+    /// The stream to the worker that sends a volume to `node`. `job` is the encoded job of the receiver.
+    async fn open_to_sender(&self, node: &str, job: bytes::Bytes) -> Result<WorkerStream, Status> {
+        let job = prost::Message::decode(job).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let call = {
+            let view = self.front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            volume_service::call_to_sender(&view, node, job)
+        };
+        let call = call.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Workers::open(&*self.hub, &call).await.map_err(|status| Status::unavailable(status.message))
+    }
+}
+
 fn reads_feed(hello: &pb::Hello) -> bool {
     hello.capabilities.iter().any(|capability| capability == CAPABILITY_FEED)
 }
@@ -195,9 +208,13 @@ impl Dispatch for DispatchService {
             .next()
             .await
             .ok_or_else(|| Status::invalid_argument("the first frame of a stream must contain the stream id"))??;
-        let id = String::from_utf8_lossy(&first.data).into_owned();
-        let (from_client, to_client) =
-            self.hub.opened(&node, &id).ok_or_else(|| Status::not_found("no pending stream has this id"))?;
+        let (from_client, to_client) = if first.channel == volume_protocol::TRANSFER_CHANNEL {
+            let sender = self.open_to_sender(&node, first.data).await?;
+            (sender.from_worker, sender.to_worker)
+        } else {
+            let id = String::from_utf8_lossy(&first.data).into_owned();
+            self.hub.opened(&node, &id).ok_or_else(|| Status::not_found("no pending stream has this id"))?
+        };
         tokio::spawn(async move {
             while let Some(Ok(frame)) = incoming.next().await {
                 if to_client.send(Frame { channel: frame.channel, data: frame.data }).await.is_err() {

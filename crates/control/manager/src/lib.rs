@@ -9,6 +9,7 @@
 mod bootstrap;
 mod lane;
 mod meter;
+mod moving;
 mod panics;
 mod placements;
 mod placing;
@@ -102,6 +103,7 @@ async fn lead(front: &Front, facts: &Arc<dyn FactSource>, leader: LeaderId, opti
             }
         }
         () = work(Lane::General) => {}
+        () = moving::run(front, leader, options.meter) => {}
     }
 }
 

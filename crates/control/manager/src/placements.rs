@@ -111,14 +111,18 @@ pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn>
 }
 
 /// Evicts a pod as `kubectl drain` would, so that its disruption budget decides.
-pub(crate) async fn rebalance(front: &Front, leader: LeaderId, pod: Arc<Record>, why: String) {
+pub(crate) async fn evict(front: &Front, pod: &Record) -> Result<(), objects::Status> {
     let mut request =
         api::Request::new(authz::Identity::system(), api::Verb::Create, Served::stored(registry::must(registry::POD)));
     (request.namespace, request.name, request.subresource) =
         (pod.key.namespace.to_string(), pod.key.name.to_string(), "eviction".into());
     request.options.precondition_uid = pod.header.uid.to_string();
-    match front.call_as_system(request).await {
-        Ok(_) => {
+    front.call_as_system(request).await.map(drop)
+}
+
+pub(crate) async fn rebalance(front: &Front, leader: LeaderId, pod: Arc<Record>, why: String) {
+    match evict(front, &pod).await {
+        Ok(()) => {
             let event = told(
                 front,
                 &front.store.view(),

@@ -20,6 +20,7 @@ mod queue;
 mod ranking;
 mod rebalance;
 mod relations;
+mod relocation;
 mod resources;
 mod score;
 mod spread;
@@ -37,6 +38,7 @@ pub use node::NodeInfo;
 pub use objects::needs::Resources;
 pub use pod::PodInfo;
 pub use rebalance::Move;
+pub use relocation::Relocation;
 pub use verdict::{News, Verdicts};
 
 use model::Standing;

@@ -24,6 +24,8 @@ pub(crate) struct Storage {
     by_claim: BTreeMap<Option<Key>, BTreeSet<Key>>,
     /// The bytes of each node's `sized` volumes.
     sized: BTreeMap<String, i128>,
+    /// The claims that restrict no pod, while a node is chosen for their volumes.
+    pub(crate) ignored: BTreeSet<Key>,
 }
 
 /// Returns whether the projection changed.
@@ -108,6 +110,24 @@ impl Storage {
         self.driver(self.claim(&used.claim)?)
     }
 
+    /// Why a node cannot hold the volumes of these bound claims. `is_reserved`: it already has the space.
+    pub(crate) fn check_room(&self, claims: &[Key], node: &NodeInfo, is_reserved: bool) -> Option<Reason> {
+        let mut sized = 0;
+        for claim in claims.iter().filter_map(|key| self.claim(key)) {
+            if self.class(claim).is_some_and(|class| !class.allows_topology(&node.labels)) {
+                return Some(Reason::NoVolume);
+            }
+            let volume = self.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
+            sized += volume.filter(|volume| volume.driver == SIZED_DRIVER).map_or(0, |volume| i128::from(volume.bytes));
+        }
+        if sized > 0 && !is_reserved && sized > self.free_bytes(node) { Some(Reason::NoStorage) } else { None }
+    }
+
+    /// The space of a node that no `sized` volume has.
+    pub(crate) fn free_bytes(&self, node: &NodeInfo) -> i128 {
+        i128::from(node.sized_bytes) - self.sized.get(node.name.as_str()).copied().unwrap_or(0)
+    }
+
     fn class(&self, claim: &Claim) -> Option<&Class> {
         self.classes.get(&Key::new(registry::STORAGE_CLASS, "", &claim.class))
     }
@@ -134,8 +154,9 @@ pub(crate) struct Needs<'a> {
 
 pub(crate) fn needs<'a>(model: &'a Model, pod: &'a PodInfo) -> Needs<'a> {
     let (mut needs, storage) = (Needs::default(), &model.storage);
-    needs.obstacle = pod.claims.iter().find_map(|used| needs.add(model, used).err());
-    for used in &pod.claims {
+    let claims = || pod.claims.iter().filter(|used| !storage.ignored.contains(&used.claim));
+    needs.obstacle = claims().find_map(|used| needs.add(model, used).err());
+    for used in claims() {
         needs.model = Some(model);
         if let Some(driver) = storage.driver_of(used).filter(|driver| storage.drivers.is_registered(driver)) {
             needs.by_driver.entry(driver).or_default().insert(&used.claim);
@@ -193,7 +214,11 @@ impl<'a> Needs<'a> {
         }
         if claim.is_bound {
             let volume = storage.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
-            self.bound.push(volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?);
+            let volume = volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?;
+            if volume.is_held {
+                return Err(problem("is being moved to another node"));
+            }
+            self.bound.push(volume);
             return Ok(());
         }
         let is_sized = storage.class(claim).is_some_and(|class| class.provisioner == SIZED_DRIVER);

@@ -1,6 +1,6 @@
 //! The volume jobs that objects ask for, and what their results change.
 
-use crate::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories};
+use crate::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories, transfers};
 use objects::storage::{SELECTED_NODE, TASK, Volume, bytes};
 use objects::views::{
     Object, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumeMode, VolumePhase, VolumeSnapshotContent,
@@ -44,6 +44,9 @@ pub fn nodes_of(record: &Record) -> Vec<String> {
     }
     if record.header.labels.contains_key(JOB) {
         return Vec::from_iter(record.value().annotation(JOB_NODE).map(String::from));
+    }
+    if let Some(moving) = transfers::record_of(record) {
+        return [&moving.from, &moving.to].into_iter().filter(|node| moving.duty_of(node).is_some()).cloned().collect();
     }
     if record.key.kind != registry::PERSISTENT_VOLUME || record.annotation(holders::ANNOTATION).is_none() {
         return Vec::new();
@@ -100,6 +103,10 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     let on_volume =
         |volume: PersistentVolume, work| job(volume.spec().csi().driver(), volume.spec().csi().volume_handle(), work);
     match key.kind {
+        registry::PERSISTENT_VOLUME if object.label(JOB).is_none() && object.annotation(moves::RECORD).is_some() => {
+            let (handle, work) = transfers::work_of(record, node)?;
+            Some(job(PersistentVolume::of(&object).spec().csi().driver(), &handle, work))
+        }
         registry::PERSISTENT_VOLUME => {
             Some(on_volume(PersistentVolume::of(&object), work_of_volume(PersistentVolume::of(&object), node)?))
         }
@@ -176,6 +183,7 @@ pub(crate) fn decide(changes: &mut Changes, node: &str, job: &Job, request: &Req
             let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
             destinations::resolve(view, node, &claim.key.namespace, destination).map(Response::Address)
         }
+        Request::Copied(first_pass) => transfers::copied(changes, node, job, *first_pass).map(Response::Use),
         Request::Finished(result) => finish(changes, node, job, result).map(|()| Response::Done),
     }
 }
@@ -183,6 +191,10 @@ pub(crate) fn decide(changes: &mut Changes, node: &str, job: &Job, request: &Req
 fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result<(), Error> {
     let subject = subject(changes.view, node, job)?;
     if percent == 0 {
+        return Ok(());
+    }
+    if transfers::record_of(subject).is_some() {
+        transfers::edit(changes, subject, |moving| moving.record_progress(percent));
         return Ok(());
     }
     let claim = claim_of(changes.view, subject).ok_or("the claim was deleted")?;
@@ -251,6 +263,12 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
     let Ok(record) = subject(view, node, job) else { return Ok(()) };
     let (mut object, shown_on) = (record.value(), claim_of(view, record).unwrap_or(record));
     match (&job.work, result) {
+        (Work::Send(_) | Work::Receive(_) | Work::Adopt { .. } | Work::SetAside { .. }, _) => {
+            transfers::finish(changes, record, node, result.as_ref().map(drop).map_err(|why| shortened(why)));
+        }
+        (Work::Create { .. }, Err(why)) if transfers::record_of(record).is_some() => {
+            transfers::edit(changes, record, |moving| moving.last_error = shortened(why));
+        }
         (Work::Backup { .. }, _) => {
             let mut result = result.clone();
             // A worker of level 4 does not name the repository.

@@ -6,9 +6,11 @@ mod grants;
 mod jobs;
 mod list;
 mod repositories;
+mod transfers;
 
 pub use jobs::{nodes_of, snapshot_kind};
 pub use list::Sent;
+pub use transfers::call_to_sender;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
@@ -106,6 +108,9 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
         Call::Acquire(volume) => grants::acquire(front, node, &volume).await.map(|grant| json!(grant)),
         Call::Refresh(volume) => {
             transact(front, |changes| grants::refresh(changes, node, &volume)).await.map(|grant| json!(grant))
+        }
+        Call::FindUnlisted(handles) => {
+            transact(front, |changes| Ok(json!(transfers::unlisted(changes.view, node, &handles)))).await
         }
         Call::Expanded(volume, size) => {
             transact(front, |changes| grants::expanded(changes, node, &volume, &size)).await.map(Value::from)

@@ -407,3 +407,8 @@ pub(crate) fn apply_changes<K: Ord, V, T>(
         map.extend(change.new.map(|new| (key, put(old, new))));
     }
 }
+
+/// Empties the worker's nftables tables, so that this host serves no address or port of a Service.
+pub async fn clear_rules() -> Result<(), Error> {
+    command::run("nft", &["-f", "-"], &netplan::nft::reset()).await.map(drop)
+}

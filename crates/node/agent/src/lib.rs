@@ -30,6 +30,7 @@ pub use plugins::KUBELET_DIR;
 pub use pod::{caches, specs};
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
+pub use volumes::unlisted as unlisted_volumes;
 
 use assigned::Pods;
 use assigned::assignment::Assignment;
@@ -264,6 +265,8 @@ pub enum Ended {
     Stopped,
     /// Another host is running as this node. The caller must stop the pods, once their tasks have ended.
     Duplicate,
+    /// The host was retired. The caller must stop the pods too.
+    Retired,
 }
 
 /// Runs the worker until `stop` turns true. Pods keep running without it, unless the host is shutting down.
@@ -308,13 +311,14 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| logs::shipping::keep(&shared.logs)) => {}
             () = tasks::supervised(|| monitor::keep(&shared.monitor)) => {}
             () = tasks::supervised(|| monitor::awaited::keep(&shared.monitor)) => {}
-            () = tasks::supervised(|| monitor::port::keep(&shared.monitor, &metrics_port)) => {}
+            () = tasks::supervised(|| monitor::port::keep(&shared.monitor, &metrics_port, &shared.volumes.peers)) => {}
             () = tasks::supervised(|| images::keep_few(&shared.images)) => {}
             () = tasks::supervised(|| images::report(&shared.images)) => {}
             () = tasks::supervised(|| pod::fence::keep(&shared.fence, started_ms)) => {}
             () = tasks::supervised(|| volumes::drivers::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::drivers::registration::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::jobs::keep(&shared.volumes)) => {}
+            () = tasks::supervised(|| volumes::unlisted::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| node::protection::keep(&shared.protection)) => {}
             () = tasks::supervised(|| fitness::keep(&shared.node)) => {}
             () = tasks::supervised(|| node::addresses::keep(&shared.node)) => {}
@@ -328,7 +332,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
     };
     tokio::select! {
         () = work => Ended::Stopped,
-        () = connection::session::keep(&shared, up_receiver) => Ended::Duplicate,
+        ended = connection::session::keep(&shared, up_receiver) => ended,
         () = stopped => Ended::Stopped,
     }
 }

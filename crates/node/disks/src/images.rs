@@ -23,7 +23,7 @@ const XFS_BYTES_MIN: u64 = 300 << 20;
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// The type is never guessed.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum FileSystem {
     Ext4,
     Xfs,
@@ -46,7 +46,7 @@ impl FileSystem {
         Ok(None)
     }
 
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         if self == FileSystem::Xfs { "xfs" } else { "ext4" }
     }
 
@@ -58,6 +58,14 @@ impl FileSystem {
     /// This blocks.
     pub(crate) fn mount(self, device: &str, at: &Path, flags: MsFlags) -> nix::Result<()> {
         nix::mount::mount(Some(device), at, Some(self.name()), flags | MsFlags::MS_NODEV, self.options())
+    }
+
+    /// For a file system that the kernel may have open, also for reading only. This blocks.
+    pub(crate) fn mount_again(self, device: &str, at: &Path) -> nix::Result<()> {
+        match self.mount(device, at, MsFlags::empty()) {
+            Err(Errno::EBUSY) => self.mount(device, at, MsFlags::MS_RDONLY),
+            mounted => mounted,
+        }
     }
 }
 
@@ -120,12 +128,7 @@ pub(crate) async fn live_root(image: &Path) -> Result<Option<File>> {
     let Some(file_system) = FileSystem::on(&device)? else { return Ok(None) };
     let at = image.parent().context("the image has no directory")?.to_path_buf();
     namespace::isolated(CloneFlags::empty(), move || {
-        match file_system.mount(&device, &at, MsFlags::empty()) {
-            // It is open for reading only.
-            Err(Errno::EBUSY) => file_system.mount(&device, &at, MsFlags::MS_RDONLY),
-            mounted => mounted,
-        }
-        .context("cannot reach the volume's file system")?;
+        file_system.mount_again(&device, &at).context("cannot reach the volume's file system")?;
         Ok(Some(File::open(&at)?))
     })
     .await

@@ -1,4 +1,4 @@
-//! The data of built-in volumes: the images and quotas of `sized` volumes, and backups with restic.
+//! The data of built-in volumes: the images and quotas of `sized` volumes, backups with restic, and moves with rsync.
 
 mod children;
 mod driver;
@@ -6,11 +6,14 @@ mod freeze;
 mod images;
 mod leftovers;
 mod namespace;
+mod privileges;
 mod project;
 mod quota;
 pub mod restic;
+mod root;
 mod sized;
 mod space;
+pub mod transfer;
 
 pub use children::{Cancel, Children, Lock, kill_holders};
 pub use driver::driver;
@@ -27,6 +30,8 @@ use std::path::{Path, PathBuf};
 
 /// The name of an unfinished volume has this after its handle.
 const SCRATCH: &str = "_new";
+/// What a finished volume has after its handle.
+const FORMS: [&str; 3] = [images::SUFFIX, quota::SUFFIX, ""];
 
 /// The directory, in a worker's data directory, that holds built-in volumes.
 #[derive(Clone, Debug)]
@@ -100,6 +105,47 @@ impl Store {
         .await
     }
 
+    /// The path of a volume of either class, or of a snapshot. `None` if it is not on this node. This blocks.
+    pub fn locate(&self, handle: &str) -> Result<Option<PathBuf>> {
+        for suffix in FORMS {
+            let path = self.path(handle, suffix)?;
+            if path.try_exists()? {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The handles of all finished volumes and snapshots. This blocks.
+    pub fn handles(&self) -> io::Result<Vec<String>> {
+        let handle = |name: &String| FORMS.iter().find_map(|suffix| name.strip_suffix(suffix)).map(String::from);
+        let mut handles = Vec::from_iter(self.names()?.iter().filter_map(handle));
+        handles.retain(|handle| objects::validate::is_dns_subdomain(handle));
+        handles.sort();
+        Ok(handles)
+    }
+
+    /// Waits until nothing can write to a volume's image through a loop device.
+    pub async fn release_image(&self, handle: &str) -> Result<()> {
+        let image = self.path(handle, images::SUFFIX)?;
+        if image.try_exists()? { images::release(&image).await } else { Ok(()) }
+    }
+
+    /// Gives an unused volume another handle. It never replaces a volume.
+    pub async fn rename(&self, handle: &str, new: &str) -> Result<()> {
+        if let Some(existing) = self.locate(new)? {
+            bail!("{} already exists; move it out of the way", existing.display());
+        }
+        self.release_image(handle).await?;
+        for suffix in [images::GROWN_SUFFIX].into_iter().chain(FORMS) {
+            match tokio::fs::rename(self.path(handle, suffix)?, self.path(new, suffix)?).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                renamed => renamed?,
+            }
+        }
+        self.sync().await
+    }
+
     /// Deletes a volume of either class, or a snapshot.
     pub async fn delete(&self, handle: &str) -> Result<()> {
         let image = self.path(handle, images::SUFFIX)?;
@@ -162,6 +208,16 @@ async fn run(program: &str, arguments: impl IntoIterator<Item: AsRef<OsStr>>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_rename_replaces_no_volume_of_any_form() {
+        let data = tempfile::tempdir().unwrap();
+        let store = crate::sized::tests::store(data.path());
+        std::fs::create_dir(store.path("local", "").unwrap()).unwrap();
+        assert!(store.rename("local", "pvc-q").await.unwrap_err().to_string().contains("already exists"));
+        store.rename("pvc-q", "pvc-r").await.unwrap();
+        assert_eq!(store.handles().unwrap(), ["local", "pvc-i", "pvc-r", "snapshot-i", "snapshot-q"]);
+    }
 
     #[tokio::test]
     async fn a_deletion_touches_only_its_own_volume() {

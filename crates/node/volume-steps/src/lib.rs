@@ -27,6 +27,12 @@ pub enum Operation {
     Expand,
     Unpublish,
     Release,
+    /// The source's part in a move.
+    Send,
+    /// The target's part.
+    Receive,
+    /// After the switch, the new copy gets the name that pods mount, and the old copy loses it.
+    Rename,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +78,24 @@ pub enum Step {
     Unpublish,
     ForgetMount,
     Unstage,
+    /// Connects the two workers of a move.
+    Connect,
+    /// Starts the confined process that reads the volume.
+    OpenSource,
+    /// Learns the volume's size and form, and reserves its space.
+    Reserve,
+    /// Starts the confined process that writes the copy.
+    OpenTarget,
+    /// The passes while the pods run.
+    CopyInUse,
+    /// Waits until the masters hold the volume, and no pod has it.
+    AwaitStop,
+    CopyRest,
+    /// Compares the two trees, and checks that the source has not changed since its pods stopped.
+    Verify,
+    Sync,
+    CloseVolume,
+    Rename,
 }
 
 /// A state that outlives the worker's process, and that a later step must end. Journals store these names.
@@ -85,9 +109,15 @@ pub enum Guard {
     Hooks,
     Scratch,
     Freeze,
+    /// A process writes to the new copy of a volume.
+    Transfer,
 }
 
 impl Operation {
+    /// The operations of a move, which need two nodes and the masters.
+    pub const OF_MOVES: [Operation; 3] = [Operation::Send, Operation::Receive, Operation::Rename];
+
+    /// The operations that a node performs alone.
     pub const ALL: [Operation; 12] = [
         Operation::Provision,
         Operation::Restore,
@@ -132,6 +162,13 @@ impl Operation {
             Operation::Expand => &[Acquire, Expand, ReportSize],
             Operation::Unpublish => &[Unpublish, ForgetMount],
             Operation::Release => &[Unstage],
+            // The source keeps no journal, so a volume can leave a full disk. Its process only reads, and ends with the worker.
+            Operation::Send => &[Confirm, Connect, OpenSource, CopyInUse, AwaitStop, CopyRest, Verify, CloseVolume],
+            Operation::Receive => &[
+                Confirm, Connect, Reserve, CreateScratch, Commit,
+                OpenTarget, CopyInUse, CopyRest, Verify, Sync, CloseVolume,
+            ],
+            Operation::Rename => &[Confirm, Rename],
         }
     }
 }
@@ -145,6 +182,7 @@ impl Step {
             Step::RunBeforeHooks => Some(Guard::Hooks),
             Step::CreateScratch | Step::PrepareCopy => Some(Guard::Scratch),
             Step::Freeze => Some(Guard::Freeze),
+            Step::OpenTarget => Some(Guard::Transfer),
             _ => None,
         }
     }
@@ -156,7 +194,15 @@ impl Step {
 
     /// Such a step also runs in a cancelled job.
     pub fn is_cleanup(self) -> bool {
-        matches!(self, Step::Unlock | Step::ReleaseMount | Step::RunAfterHooks | Step::RemoveScratch | Step::Thaw)
+        matches!(
+            self,
+            Step::Unlock
+                | Step::ReleaseMount
+                | Step::RunAfterHooks
+                | Step::RemoveScratch
+                | Step::Thaw
+                | Step::CloseVolume
+        )
     }
 
     /// The backup is complete before these steps, so their failure is only a warning.
@@ -173,6 +219,7 @@ impl Guard {
             Guard::Hooks => Step::RunAfterHooks,
             Guard::Scratch => Step::RemoveScratch,
             Guard::Freeze => Step::Thaw,
+            Guard::Transfer => Step::CloseVolume,
         }
     }
 }

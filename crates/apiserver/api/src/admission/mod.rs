@@ -4,6 +4,7 @@ pub(crate) mod delegation;
 pub mod hooks;
 pub(crate) mod label_keys;
 mod level_4;
+pub(crate) mod move_requests;
 pub(crate) mod pod_security;
 pub mod quota;
 

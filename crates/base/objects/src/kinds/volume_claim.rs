@@ -10,7 +10,7 @@ use crate::storage::{self, bytes};
 use crate::strategy::{Objects, Strategy, Tier};
 use crate::views::{ClaimPhase, PersistentVolumeClaim, StorageClass, TypedObjectReference, VolumeMode};
 use crate::volumes::backup::RESTORE_FROM;
-use crate::volumes::{PROVISIONER, SIZED_DRIVER};
+use crate::volumes::{PROVISIONER, SIZED_DRIVER, moves};
 use crate::{FieldErrors, Key, Status, Timestamp, Value, ValueExt, schema, validate};
 
 const MODES: [(&str, &str); 4] =
@@ -203,6 +203,10 @@ pub(super) fn validate_template(template: &Value, path: &str, errors: &mut Field
     validate::labels(template.at("metadata.labels"), &format!("{path}.metadata.labels"), errors);
     validate::annotations(template.at("metadata.annotations"), &format!("{path}.metadata.annotations"), errors);
     validate_spec(template.at("spec"), &format!("{path}.spec"), errors);
+    for key in moves::REQUESTS.into_iter().filter(|key| template.annotation(key).is_some()) {
+        let why = "a template cannot request a move; set the annotation on the claim";
+        errors.forbidden(format!("{path}.metadata.annotations[{key}]"), why);
+    }
 }
 
 fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod holders;
+pub mod moves;
 pub mod protocol;
 
 use crate::storage::LOCAL_DRIVER;

@@ -40,6 +40,8 @@ pub enum Call {
     Refresh(PodVolume),
     /// The node has grown the volume to this quantity.
     Expanded(PodVolume, String),
+    /// Asks which of these handles belong to no PersistentVolume of the node. Masters before this call reject it.
+    FindUnlisted(Vec<String>),
 }
 
 /// What a worker needs to call a driver. It is never stored on the worker.

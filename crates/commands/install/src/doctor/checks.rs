@@ -37,6 +37,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             findings.push(runtime(worker));
             findings.extend(built_in_registry(worker));
             findings.extend(disk_pressure(worker));
+            findings.extend(super::volumes::check(worker));
             if worker.runtime != "process" {
                 findings.push(cgroups());
                 findings.push(kernel());
@@ -89,7 +90,7 @@ fn existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."))
 }
 
-fn has_program(name: &str) -> bool {
+pub(super) fn has_program(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(name).is_file())
 }

@@ -3,6 +3,7 @@
 mod checks;
 pub(crate) mod firewall;
 mod network;
+mod volumes;
 
 use crate::{CONFIG_DIR, Config};
 use anyhow::{Result, bail};

@@ -210,3 +210,46 @@ fn a_provisioner_can_ask_for_another_node() {
         }
     }
 }
+
+/// A bound claim of the class `sized` on node a, whose worker has created the volume unless `is_copying`.
+fn sized_claim(cluster: &mut Cluster, name: &str, spec: Value, is_copying: bool) -> (Key, Key) {
+    let claim = json!({"spec": {"storageClassName": "sized", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let more = json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}, "spec": spec});
+    let claim = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, name, claim, more);
+    let uid = cluster.field(&claim, "metadata.uid");
+    let volume = key(registry::PERSISTENT_VOLUME, &format!("pvc-{}", uid.as_str().unwrap()));
+    if !is_copying {
+        cluster.patch(&volume, json!({"metadata": {"labels": null}}));
+    }
+    (claim, volume)
+}
+
+fn with_sized_node() -> Cluster {
+    let mut cluster = at_level_4();
+    cluster.state.raise(6);
+    let (node, annotations) = (cluster.node("a"), json!({"balsa.dev/capabilities": "volume-drivers"}));
+    let capacity = json!({objects::volumes::SIZED_RESOURCE: "100Gi"});
+    cluster.patch(&node, json!({"metadata": {"annotations": annotations}, "status": {"capacity": capacity}})).poll();
+    cluster
+}
+
+#[test]
+fn a_held_volume_is_neither_backed_up_nor_grown_nor_reclaimed() {
+    use objects::volumes::{JOB, backup, moves};
+    let mut cluster = with_sized_node();
+    let (claim, volume) = sized_claim(&mut cluster, "c", json!({}), false);
+    cluster.patch(&volume, json!({"metadata": {"annotations": {moves::MOVING: moves::HELD}}}));
+    let annotations = json!({backup::SECRET: "s", backup::NOW: "1"});
+    cluster.patch(
+        &claim,
+        json!({"metadata": {"annotations": annotations}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}}),
+    );
+    assert_eq!(
+        (cluster.get(&claim).unwrap().label(JOB), cluster.field(&volume, "spec.capacity.storage")),
+        (None, json!("1Gi"))
+    );
+    cluster.delete(&claim, "Background");
+    assert_eq!(cluster.settle().get(&volume).unwrap().label(JOB), None);
+    cluster.patch(&volume, json!({"metadata": {"annotations": {moves::MOVING: null}}}));
+    assert_eq!(cluster.get(&volume).unwrap().label(JOB), Some("delete"));
+}

@@ -63,3 +63,15 @@ fn sized_volumes_count_against_their_node_before_they_exist() {
     world.put(registry::NODE, node);
     assert_placed(&world, &["p -> b", "2 node(s) did not have enough free storage"]);
 }
+
+#[test]
+fn a_pod_waits_while_its_volume_is_held() {
+    use objects::volumes::moves::{COPYING, HELD, MOVING};
+    let mut world = world("d", &["p"]);
+    let claim = json!({"metadata": {"name": "p", "namespace": "default"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+    world.put(registry::PERSISTENT_VOLUME_CLAIM, claim);
+    for (mark, expected) in [(COPYING, "p -> "), (HELD, "is being moved to another node")] {
+        world.put(registry::PERSISTENT_VOLUME, json!({"metadata": {"name": "v", "annotations": {MOVING: mark}}}));
+        assert_placed(&world, &[expected]);
+    }
+}

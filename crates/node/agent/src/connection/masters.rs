@@ -17,6 +17,9 @@ use tower::ServiceExt;
 
 /// A master that does not take the connection by then is passed over.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// The time for the response to a ping.
+const PING_MAX: Duration = Duration::from_secs(2);
+const BULK_PING_MAX: Duration = Duration::from_secs(60);
 
 pub type Incoming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -28,6 +31,15 @@ pub trait Masters: Send + Sync + 'static {
 
     /// Opens a log or exec stream that a master asked for; its first frame is the stream's id.
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status>;
+
+    /// The same for a stream that fills its link, so that a ping can wait long behind its data.
+    async fn bulk_stream(
+        &self,
+        address: &str,
+        outgoing: mpsc::Receiver<pb::Frame>,
+    ) -> Result<Incoming<pb::Frame>, Status> {
+        self.stream(address, outgoing).await
+    }
 }
 
 /// A connection to a master, which does not know of it until a session opens.
@@ -57,13 +69,18 @@ impl TonicMasters {
         TonicMasters { tls: Box::new(tls) }
     }
 
-    async fn client(&self, address: &str, source: Option<IpAddr>) -> Result<TonicConnection, Status> {
+    async fn client(
+        &self,
+        address: &str,
+        source: Option<IpAddr>,
+        ping_max: Duration,
+    ) -> Result<TonicConnection, Status> {
         let refused = |error: tonic::transport::Error| Status::unavailable(format!("{error:?}"));
         let endpoint = Endpoint::from_shared(format!("https://{address}")).and_then(|e| e.tls_config((self.tls)()));
         let endpoint = endpoint
             .map_err(refused)?
             .http2_keep_alive_interval(Duration::from_secs(1))
-            .keep_alive_timeout(Duration::from_secs(2))
+            .keep_alive_timeout(ping_max)
             .keep_alive_while_idle(true);
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
@@ -104,11 +121,20 @@ impl Connection for TonicConnection {
 #[async_trait]
 impl Masters for TonicMasters {
     async fn connect(&self, address: &str, source: Option<IpAddr>) -> Result<Box<dyn Connection>, Status> {
-        Ok(Box::new(self.client(address, source).await?))
+        Ok(Box::new(self.client(address, source, PING_MAX).await?))
     }
 
     async fn stream(&self, address: &str, outgoing: mpsc::Receiver<pb::Frame>) -> Result<Incoming<pb::Frame>, Status> {
-        let mut client = self.client(address, None).await?.client;
+        let mut client = self.client(address, None, PING_MAX).await?.client;
+        Ok(Box::pin(client.stream(ReceiverStream::new(outgoing)).await?.into_inner()))
+    }
+
+    async fn bulk_stream(
+        &self,
+        address: &str,
+        outgoing: mpsc::Receiver<pb::Frame>,
+    ) -> Result<Incoming<pb::Frame>, Status> {
+        let mut client = self.client(address, None, BULK_PING_MAX).await?.client;
         Ok(Box::pin(client.stream(ReceiverStream::new(outgoing)).await?.into_inner()))
     }
 }

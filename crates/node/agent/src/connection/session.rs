@@ -7,7 +7,7 @@ use crate::connection::source;
 use crate::connection::stall::Socket;
 use crate::pod::assignments::accept;
 use crate::volumes::calls::Reply;
-use crate::{Shared, connection::streams, node, pod::fence};
+use crate::{Ended, Shared, connection::streams, node, pod::fence};
 use futures::StreamExt;
 use protos::dispatch as pb;
 use protos::dispatch::{from_worker, to_worker};
@@ -49,8 +49,8 @@ async fn connect(shared: &Shared, candidates: &mut Candidates<'_>) -> Result<Dia
     Ok(dialed)
 }
 
-/// Keeps a session open. Returns only if a master finds that another host is running as this node.
-pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worker::Message>) {
+/// Keeps a session open. Returns only if a master finds that this host must not run as the node.
+pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worker::Message>) -> Ended {
     // Start at a different master on each worker, so that sessions spread.
     let n_masters = shared.options.addresses.len().max(1);
     let first_turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
@@ -77,7 +77,8 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
         };
         match attempt.await {
             Ok(()) => tracing::info!(%master, "session closed"),
-            Err(error) if error.code() == tonic::Code::AlreadyExists => return,
+            Err(error) if error.code() == tonic::Code::AlreadyExists => return Ended::Duplicate,
+            Err(error) if error.metadata().contains_key(trust::RETIRED_METADATA) => return Ended::Retired,
             Err(error) => {
                 n_failures += 1;
                 candidates.record_failure(&master, n_failures > 1);
@@ -91,6 +92,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
             tokio::time::sleep(PAUSE).await;
         }
     }
+    Ended::Stopped
 }
 
 fn from(message: from_worker::Message) -> pb::FromWorker {
@@ -218,8 +220,7 @@ async fn hold(
     }
     let (mut devices, mut shutdown) =
         (shared.node.devices.plugins.inventories.subscribe(), shared.node.shutdown.subscribe());
-    shared.volumes.jobs.start_session();
-    shared.volumes.volume_calls.start_session();
+    shared.volumes.start_session(master);
     let mut resumed = shared.connection.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network.network_applied.subscribe(), false);
     let (mut reported, mut inbox) = (0, None);

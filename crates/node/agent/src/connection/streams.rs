@@ -31,13 +31,15 @@ async fn open_at(
     masters: &dyn Masters,
     (address, id): (&str, &str),
     n_attempts: usize,
+    is_bulk: bool,
 ) -> Result<(mpsc::Sender<pb::Frame>, Incoming<pb::Frame>), tonic::Status> {
     let mut n_left = n_attempts;
     loop {
         let (sender, receiver) = mpsc::channel(64);
         drop(sender.send(pb::Frame { channel: 0, data: id.to_string().into() }).await);
         n_left = n_left.saturating_sub(1);
-        match masters.stream(address, receiver).await {
+        let opening = if is_bulk { masters.bulk_stream(address, receiver) } else { masters.stream(address, receiver) };
+        match opening.await {
             Err(error) if error.code() == tonic::Code::NotFound && n_left > 0 => {}
             opened => return opened.map(|incoming| (sender, incoming)),
         }
@@ -47,7 +49,12 @@ async fn open_at(
 pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStream) -> Result<(), tonic::Status> {
     let masters = learned(&shared.network.feed.lock().cluster);
     let n_attempts = if masters.iter().any(|own| own == master) { 1 } else { masters.len() * ATTEMPTS_PER_MASTER };
-    let (sender, mut incoming) = open_at(&*shared.options.masters, (master, &open.id), n_attempts).await?;
+    let is_transfer = open.what == volume_protocol::TRANSFER_STREAM;
+    let (sender, mut incoming) = open_at(&*shared.options.masters, (master, &open.id), n_attempts, is_transfer).await?;
+    if is_transfer {
+        shared.volumes.peers.accept_relayed(&open, sender, incoming);
+        return Ok(());
+    }
     let result = match open.what.as_str() {
         "log" => log(shared, &open, &sender, &mut incoming).await,
         "exec" if let Some(command) = transfers::command_of(&open) => {

@@ -1,9 +1,10 @@
-//! The kubelet's port, on which a worker serves its monitoring pages and nothing else.
+//! The kubelet's port, on which a worker serves its monitoring pages, and accepts the target of a volume's move.
 //!
 //! The worker presents the caller's bearer token to a master, and asks whether its holder may get the page.
 
 use super::State;
 use crate::tasks;
+use crate::volumes::peers::Peers;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -18,8 +19,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::server::Acceptor;
 use turns::{Turns, Unauthenticated};
 
 const CONNECTIONS_MAX: usize = 64;
@@ -59,10 +61,14 @@ pub(crate) async fn open(state: &State, opened: &OnceLock<u16>) -> Vec<TcpListen
     listeners
 }
 
-pub(crate) async fn keep(state: &Arc<State>, listeners: &[TcpListener]) {
+pub(crate) async fn keep(state: &Arc<State>, listeners: &[TcpListener], peers: &Arc<Peers>) {
     let ([_, ..], Some(port)) = (listeners, &state.options.metrics_port) else {
         return std::future::pending().await;
     };
+    let addresses = listeners.iter().filter_map(|listener| listener.local_addr().ok());
+    let public = state.options.node.public_address.iter().filter_map(|host| host.parse().ok());
+    let public = public.map(|ip| SocketAddr::new(ip, port.address.port()));
+    *peers.endpoints.lock() = addresses.filter(|address| !address.ip().is_loopback()).chain(public).collect();
     let (mut connections, turns) = (JoinSet::new(), Turns::new(REQUESTS_MAX, REQUESTS_MAX / 2));
     let slots = Unauthenticated::new(CONNECTIONS_MAX);
     loop {
@@ -72,7 +78,7 @@ pub(crate) async fn keep(state: &Arc<State>, listeners: &[TcpListener]) {
             tokio::time::sleep(RETRY_AFTER).await;
             continue;
         };
-        let served = serve(state.clone(), turns.clone(), TlsAcceptor::from(port.tls.clone()), stream);
+        let served = serve(state.clone(), turns.clone(), (port.tls.clone(), peers.clone()), stream);
         let served = slots.accept(peer.ip()).unless_displaced(tokio::time::timeout(CONNECTION_MAX, served));
         connections.spawn(tasks::of_pod(async { drop(served.await) }));
         // The displaced connection must close before the next one is accepted.
@@ -80,9 +86,21 @@ pub(crate) async fn keep(state: &Arc<State>, listeners: &[TcpListener]) {
     }
 }
 
-async fn serve(state: Arc<State>, turns: Turns, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+async fn serve(
+    state: Arc<State>,
+    turns: Turns,
+    (tls, peers): (Arc<ServerConfig>, Arc<Peers>),
+    stream: TcpStream,
+) -> io::Result<()> {
     let client = turns::client_of(stream.peer_addr()?.ip()).to_string();
-    let stream = tokio::time::timeout(HEAD_MAX, tls.accept(stream)).await??;
+    let shaking = async {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        match peers.accept_direct(start).await.map_err(io::Error::other)? {
+            Some(start) => start.into_stream(tls).await.map(Some),
+            None => Ok(None),
+        }
+    };
+    let Some(stream) = tokio::time::timeout(HEAD_MAX, shaking).await?? else { return Ok(()) };
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
         let (state, turns, client) = (state.clone(), turns.clone(), client.clone());
         async move {

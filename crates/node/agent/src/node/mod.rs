@@ -297,6 +297,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
         (volume_protocol::CAPABILITY, true),
+        (moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
         (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_SHARING, true),
         (known::CAPABILITY_IMAGE_CHECKS, runtime.copies),

@@ -12,9 +12,11 @@ pub(crate) mod jobs;
 pub(crate) mod kubelet_layout;
 pub(crate) mod memory;
 pub(crate) mod ownership;
+pub(crate) mod peers;
 pub(crate) mod published;
 mod sub_path;
 pub(crate) mod transfers;
+pub mod unlisted;
 pub(crate) mod usage;
 
 use crate::assigned::Pods;
@@ -50,6 +52,7 @@ pub(crate) struct State {
     pub(crate) paused: Arc<copies::Paused>,
     pub(crate) mounts: Arc<drivers::Mounts>,
     pub(crate) offers: transfers::Offers,
+    pub(crate) peers: Arc<peers::Peers>,
 }
 
 impl State {
@@ -60,6 +63,7 @@ impl State {
             volume_calls: calls::Calls::default(),
             paused: Arc::default(),
             offers: transfers::Offers::default(),
+            peers: Arc::default(),
             mounts: Arc::new(drivers::Mounts::load(&options)),
             events,
             up,
@@ -67,6 +71,12 @@ impl State {
             pods,
             worlds,
         }
+    }
+
+    pub(crate) fn start_session(&self, master: &str) {
+        self.jobs.start_session();
+        self.volume_calls.start_session();
+        self.peers.master.send_replace(Some(master.into()));
     }
 }
 

@@ -3,7 +3,6 @@
 //! The repository belongs to a user, so restic runs in a `sandbox`, and connects only through the `proxy`.
 
 mod output;
-mod privileges;
 mod probe;
 mod process;
 mod proxy;

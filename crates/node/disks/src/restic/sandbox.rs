@@ -3,15 +3,12 @@
 //! It has a read-only root with the system's libraries, the volume as `/data`, a network with only the proxy, a host
 //! name of its own, and a cgroup. It cannot send signals.
 
-use super::privileges;
 use crate::images::FileSystem;
-use crate::{namespace, off_thread};
+use crate::root::{self, bind, enter, mount_memory, restrict};
+use crate::{namespace, privileges};
 use anyhow::{Context, Result, ensure};
-use nix::errno::Errno;
-use nix::mount::{MntFlags, MsFlags, mount};
+use nix::mount::MsFlags;
 use nix::sched::CloneFlags;
-use objects::resources::Limits;
-use runtime::cgroup_tree::{self, Settings};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,14 +16,9 @@ use std::process::Stdio;
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 
-const SYSTEM_DIRECTORIES: [&str; 6] = ["usr", "lib", "lib64", "etc/ssl", "etc/pki", "etc/ca-certificates"];
 const CA_FILE: &str = "ca.pem";
 /// For the packs that wait for their upload. The cgroup pays for it.
 const TMP_OPTIONS: &str = "size=512m,mode=700";
-const PIDS_MAX: i64 = 256;
-/// Like a pod that requests this much, it gets all CPU time that no other pod wants.
-const CPU_REQUEST_MILLI: i64 = 250;
-
 /// The same for all processes of one job.
 #[derive(Clone)]
 pub struct Sandbox {
@@ -63,26 +55,6 @@ pub(super) struct Started {
     pub(super) data: Option<File>,
 }
 
-fn program() -> Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|directory| directory.join("restic")).find(|file| file.is_file());
-    found.context("restic is not installed on this node")
-}
-
-fn bind(source: &Path, target: &Path) -> Result<()> {
-    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .with_context(|| format!("cannot bind {}", source.display()))
-}
-
-fn restrict(target: &Path, more: MsFlags) -> Result<()> {
-    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | more;
-    Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
-}
-
-fn mount_memory(target: &Path, options: &str) -> Result<()> {
-    Ok(mount(Some("tmpfs"), target, Some("tmpfs"), MsFlags::MS_NODEV | MsFlags::MS_NOSUID, Some(options))?)
-}
-
 fn mount_data(source: &Source, at: &Path, is_restore: bool) -> Result<File> {
     std::fs::create_dir(at)?;
     match source {
@@ -101,17 +73,7 @@ fn mount_data(source: &Source, at: &Path, is_restore: bool) -> Result<File> {
 }
 
 fn build_root(root: &Path, launch: &Launch) -> Result<Option<File>> {
-    let program = program()?;
-    mount_memory(root, "size=4m,mode=755")?;
-    for directory in SYSTEM_DIRECTORIES {
-        let (source, target) = (Path::new("/").join(directory), root.join(directory));
-        if source.is_dir() {
-            std::fs::create_dir_all(&target)?;
-            bind(&source, &target).and_then(|()| restrict(&target, MsFlags::MS_RDONLY))?;
-        }
-    }
-    File::create(root.join("restic"))?;
-    bind(&program, &root.join("restic")).and_then(|()| restrict(&root.join("restic"), MsFlags::MS_RDONLY))?;
+    root::build(root, "restic")?;
     if let Some(bundle) = &launch.ca_bundle {
         std::fs::write(root.join(CA_FILE), bundle)?;
     }
@@ -122,24 +84,6 @@ fn build_root(root: &Path, launch: &Launch) -> Result<Option<File>> {
     let data = launch.source.as_ref().map(|source| mount_data(source, &root.join("data"), launch.is_restore));
     restrict(root, MsFlags::MS_RDONLY)?;
     data.transpose()
-}
-
-/// See pivot_root(2), which also describes the use of `.` for both directories.
-fn enter(root: &Path) -> Result<()> {
-    nix::unistd::chdir(root)?;
-    match nix::unistd::pivot_root(".", ".") {
-        // The host runs from its initial RAM disk, which cannot be moved.
-        Err(Errno::EINVAL) => nix::unistd::chroot(".")?,
-        pivoted => {
-            pivoted?;
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "this is the copy of the host's tree in a private namespace"
-            )]
-            nix::mount::umount2(".", MntFlags::MNT_DETACH)?;
-        }
-    }
-    Ok(nix::unistd::chdir("/")?)
 }
 
 impl Sandbox {
@@ -180,14 +124,7 @@ impl Sandbox {
         };
         let mut started = namespace::isolated(namespaces, spawn).await?;
         let pid = started.child.id().context("restic has exited")?;
-        let limits = Limits {
-            cpu_request_milli: CPU_REQUEST_MILLI,
-            cpu_limit_milli: None,
-            memory_limit: Some(self.memory_bytes),
-        };
-        let settings = Settings { limits, pids: Some(PIDS_MAX) };
-        if let Err(error) = off_thread(&self.cgroup, move |group| Ok(cgroup_tree::confine(group, settings, pid)?)).await
-        {
+        if let Err(error) = root::limit(&self.cgroup, self.memory_bytes, pid).await {
             started.child.kill().await?;
             return Err(error);
         }

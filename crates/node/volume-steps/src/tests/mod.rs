@@ -1,6 +1,7 @@
 //! Interrupts every step of every operation in every way, once and twice, on a model of the node.
 
 mod host;
+mod moves;
 
 use crate::{Operation, Step, recover, run};
 use host::{Fake, Interruption, Moment, Planted, Point, World};
@@ -50,6 +51,7 @@ fn is_done(world: &World, operation: Operation) -> bool {
         Operation::Expand => world.is_size_reported,
         Operation::Unpublish => !world.is_published && !world.is_recorded,
         Operation::Release => !world.is_staged,
+        Operation::Send | Operation::Receive | Operation::Rename => unreachable!("`moves` has their model"),
     }
 }
 

@@ -10,7 +10,7 @@ use std::process::Command;
 
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,iproute2,nftables,\
                         containerd,runc,crun,containernetworking-plugins,nfs-common,nfs-kernel-server,busybox-static,\
-                        procps,ca-certificates,xfsprogs,e2fsprogs,restic";
+                        procps,ca-certificates,xfsprogs,e2fsprogs,restic,rsync";
 
 const STATIC_NETWORK: &str = "# On a busy host, systemd stops waiting for the device.
 until ip link set eth0 up; do sleep 1; done

@@ -1,7 +1,7 @@
 //! The stage `admit`: the built-in checks of a valid object against the other objects and the rights of its writer.
 
 use super::{Write, Writer, warnings};
-use crate::admission::{self, delegation, pod_security};
+use crate::admission::{self, delegation, move_requests, pod_security};
 use crate::conversion;
 use crate::write::terminating;
 use objects::views::Object;
@@ -39,6 +39,9 @@ fn check_client(write: &mut Write) -> Result<(), Status> {
     }
     write.warnings.extend(warnings::about_context(request, object, old, view)?);
     write.warnings.extend(pod_security::review(kind, object, old, view)?);
+    if kind.id == registry::PERSISTENT_VOLUME_CLAIM {
+        write.warnings.extend(move_requests::check(identity, object, old, (view, write.context.now))?);
+    }
     admission::no_escalation(identity, object, old, kind, view)?;
     delegation::check(identity, kind, Object::of(object), old, view)
 }

@@ -31,6 +31,9 @@ fn is_usable(node: &str, view: &View) -> bool {
 /// The node of a built-in volume, or a node on which a pod has the volume mounted.
 fn reader(claim: &Claim, view: &View) -> Result<String, &'static str> {
     let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume)).map(|volume| Volume::of(volume));
+    if volume.as_ref().is_some_and(|volume| volume.is_held) {
+        return Err("the volume is being moved to another node");
+    }
     if let Some(node) = volume.filter(|volume| volumes::is_built_in(&volume.driver)).and_then(|volume| volume.node) {
         return if is_usable(&node, view) {
             Ok(node)

@@ -7,10 +7,11 @@ use crate::workloads::workload::{set_annotation, set_label};
 use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, has_capability};
 use objects::storage::{Claim, DataSource, LOCAL_DRIVER, SELECTED_NODE, TASK, Volume, bytes};
 use objects::views::{
-    Node, PersistentVolume, PersistentVolumeClaim, StorageClass, VolumeMode, VolumeSnapshot, VolumeSnapshotContent,
+    Node, Object, PersistentVolume, PersistentVolumeClaim, StorageClass, VolumeMode, VolumeSnapshot,
+    VolumeSnapshotContent,
 };
 use objects::volumes::protocol::Source;
-use objects::volumes::{JOB, JOB_NODE, RESIZE_PENDING, SIZED_DRIVER, SIZED_RESOURCE, SOURCE, backup};
+use objects::volumes::{self, JOB, JOB_NODE, RESIZE_PENDING, SIZED_DRIVER, SIZED_RESOURCE, SOURCE, backup};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::View;
 
@@ -30,6 +31,9 @@ fn clone_source(claim: &Claim, name: &str, view: &View) -> Result<Located, Strin
         .unwrap_or_default();
     if !original.is_bound || PersistentVolume::of(&volume).spec().csi().driver() != SIZED_DRIVER {
         return Err(format!("the data source, claim {name:?}, must be bound to a volume of {SIZED_DRIVER}"));
+    }
+    if original.is_deleting || volumes::moves::is_moving(Object::of(&volume)) {
+        return Err(format!("the data source, claim {name:?}, is being deleted or moved"));
     }
     if original.is_block != claim.is_block
         || claim.bytes < bytes(&PersistentVolume::of(&volume).spec().capacity().storage().tree())
@@ -157,6 +161,9 @@ pub(super) fn new_volume(
 
 /// Gives a `sized` volume the size of its claim, and asks its worker to follow.
 pub(super) fn grow(claim: &mut Value, volume: &mut Value, context: &Context) -> Result<(), String> {
+    if volumes::moves::is_moving(Object::of(volume)) {
+        return Err("the volume grows after its move".into());
+    }
     let node = context.view.get(&Key::new(registry::NODE, "", volume.annotation(SELECTED_NODE).unwrap_or("")));
     let more = bytes(claim.at(REQUEST)) - bytes(&PersistentVolume::of(volume).spec().capacity().storage().tree());
     check_space(node.ok_or("the volume's node does not exist")?, more, context.view)?;

@@ -24,6 +24,8 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
+/// For a snapshot whose source is not available.
+const RETRY_MS: i64 = 10_000;
 const CONTENTS: &str = "volumesnapshotcontents";
 /// The snapshot controller sets this when the VolumeSnapshot is gone.
 const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
@@ -49,6 +51,9 @@ fn node_of_source(content: VolumeSnapshotContent, view: &View) -> Result<String,
     }
     // A built-in volume has its handle as its name.
     let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.spec().source().volume_handle()));
+    if volume.is_some_and(|volume| objects::volumes::moves::is_held(volume.view())) {
+        return Err("the volume is being moved to another node".into());
+    }
     let node = volume.and_then(|volume| volume.value().annotation(SELECTED_NODE).map(String::from));
     node.ok_or_else(|| format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}"))
 }
@@ -81,6 +86,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 set_label(&mut content, JOB, "create");
             }
             Err(message) => {
+                plan.wake_after(RETRY_MS);
                 VolumeSnapshotContent::edit(&mut content)
                     .status()
                     .set(json!({"readyToUse": false, "error": {"message": message}}));

@@ -53,6 +53,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if let Some(plan) = super::protect(record, VOLUME_PROTECTION) {
         return plan;
     }
+    // The move owns both of its volumes until it ends.
+    if record.annotation(moves::RECORD).is_some() || volumes::moves::is_moving(record.view()) {
+        return plan;
+    }
     let mut volume = record.value();
     if let Some(why) = unmountable(&volume) {
         plan.tell(record, COMPONENT, objects::Event::warning("VolumeNotSupported", &why), context);

@@ -7,7 +7,11 @@ mod hooks;
 mod journal;
 pub(crate) mod masters;
 mod mounted;
+mod receive;
+mod rename;
+mod send;
 mod sweep;
+mod transfer;
 mod turns;
 mod work;
 
@@ -95,8 +99,8 @@ async fn attend(state: Arc<State>, job: Job) {
         while let Err(Error::Unavailable(_)) = masters::request(&state, &job, Request::Finished(result.clone())).await {
             tokio::time::sleep(RESTART_AFTER).await;
         }
-        // The masters start the next attempt at a backup.
-        if result.is_ok() || matches!(job.work, Work::Backup { .. }) {
+        // The masters start the next attempt at a backup or a transfer.
+        if result.is_ok() || matches!(job.work, Work::Backup { .. } | Work::Send(_) | Work::Receive(_)) {
             break;
         }
         let pause = Duration::from_millis(RETRY.delay_ms(n_failures));

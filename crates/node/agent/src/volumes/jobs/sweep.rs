@@ -44,6 +44,8 @@ impl Leftover<'_> {
             }
             // The credentials are not stored. The claim's next backup on this node removes the lock.
             Step::Unlock => Ok(()),
+            // Its processes have exited.
+            Step::CloseVolume => Store::in_data_dir(&self.state.options.dir).release_image(&self.entry.scratch).await,
             _ => bail!("{step:?} undoes nothing"),
         }
     }

@@ -4,7 +4,7 @@ use super::destinations::Checked;
 use super::journal::{Entry, Journal};
 use super::mounted::{self, Mounted};
 use super::turns::{self, Turn};
-use super::{hooks, masters, sweep};
+use super::{hooks, masters, rename, sweep, transfer};
 use crate::tasks::blocking;
 use crate::volumes::copies::{self, Copying};
 use crate::volumes::{State, drivers, faults};
@@ -84,6 +84,9 @@ fn operation(job: &Job) -> Operation {
         Work::Backup { .. } if job.driver == SIZED_DRIVER => Operation::BackUpCopy,
         Work::Backup { .. } if job.driver == LOCAL_DRIVER => Operation::BackUpDirectory,
         Work::Backup { .. } => Operation::BackUpMount,
+        Work::Send(_) => Operation::Send,
+        Work::Receive(_) => Operation::Receive,
+        Work::Adopt { .. } | Work::SetAside { .. } => Operation::Rename,
     }
 }
 
@@ -99,6 +102,9 @@ pub(super) async fn run(
         Ok(journal) => journal,
         Err(error) => return Some(Err(format!("{error:#}"))),
     };
+    if let Work::Send(details) | Work::Receive(details) = job.work.clone() {
+        return transfer::run(transfer::Shared::new(state, job, details, cancel), journal, progress).await;
+    }
     let (steps, store) = (operation(&job).steps(), Store::in_data_dir(&state.options.dir));
     let mut attempt = Attempt {
         state,
@@ -220,6 +226,7 @@ impl Attempt {
             Step::Commit => self.commit().await?,
             Step::Delete => self.delete().await?,
             Step::Unstage => self.unstage().await?,
+            Step::Rename => rename::perform(&state, &self.job, &self.cancel).await?,
             _ => bail!("{step:?} is not a step of a job"),
         }
         Ok(Flow::Continue)

@@ -4,7 +4,7 @@
 set -eu
 mkdir -p /srv/packages/partial /srv/newer
 apt-get install -qq --download-only --no-install-recommends -o Dir::Cache::archives=/srv/packages \
-    nftables crun containernetworking-plugins xfsprogs restic docker.io docker-cli
+    nftables crun containernetworking-plugins xfsprogs restic rsync docker.io docker-cli
 sed -n '1s/ trixie / forky /p' /etc/apt/sources.list >/etc/apt/sources.list.d/newer.list
 # The index of Debian testing expires after a week, so a snapshot mirror has an expired one. Its signature is still verified.
 apt-get update -qq -o Acquire::Check-Valid-Until=false

@@ -1,4 +1,4 @@
-//! The system calls that prepare the calling thread for restic. They affect that thread and its children alone.
+//! The system calls that prepare the calling thread for restic or rsync. They affect that thread and its children alone.
 //!
 //! Sources: capabilities(7), seccomp(2) and netdevice(7).
 
@@ -11,13 +11,15 @@ use std::os::fd::AsRawFd;
 /// `CHOWN`, `DAC_OVERRIDE`, `DAC_READ_SEARCH`, `FOWNER`, `FSETID`, `SYS_ADMIN`, `MKNOD` and `SETFCAP`, which restic needs
 /// to read and restore every file. `SYS_ADMIN` is for the extended attributes `trusted.*`. With `SYS_RESOURCE`, a restore
 /// would exceed a project quota on ext4.
-const KEPT_CAPABILITIES: [libc::c_ulong; 8] = [0, 1, 2, 3, 4, 21, 27, 31];
+pub(crate) const FOR_FILES: [libc::c_ulong; 8] = [0, 1, 2, 3, 4, 21, 27, 31];
+/// `DAC_READ_SEARCH`, `SETGID`, `SETUID`, `SYS_CHROOT` and `SYS_ADMIN`, for an rsync daemon that only reads.
+pub(crate) const FOR_SERVING: [libc::c_ulong; 5] = [2, 6, 7, 18, 21];
 const CAPABILITIES_MAX: libc::c_ulong = 64;
 
 nix::ioctl_write_ptr_bad!(set_interface_flags, libc::SIOCSIFFLAGS, libc::ifreq);
 
 /// A new network namespace has its loopback interface down.
-pub(super) fn enable_loopback() -> std::io::Result<()> {
+pub(crate) fn enable_loopback() -> std::io::Result<()> {
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     // SAFETY: the structure consists of integers and of pointers that this call does not read.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -49,8 +51,9 @@ fn deny_signals() -> nix::Result<()> {
     Errno::result(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }).map(drop)
 }
 
-pub(super) fn restrict() -> nix::Result<()> {
-    for capability in (0..CAPABILITIES_MAX).filter(|number| !KEPT_CAPABILITIES.contains(number)) {
+/// The programs that the thread starts get no other capability.
+pub(crate) fn limit_to(kept: &[libc::c_ulong]) -> nix::Result<()> {
+    for capability in (0..CAPABILITIES_MAX).filter(|number| !kept.contains(number)) {
         // SAFETY: the call takes one integer.
         match Errno::result(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability) }) {
             // The kernel has no such capability.
@@ -58,7 +61,12 @@ pub(super) fn restrict() -> nix::Result<()> {
             Err(error) => return Err(error),
         }
     }
-    nix::sys::prctl::set_no_new_privs()?;
+    nix::sys::prctl::set_no_new_privs()
+}
+
+/// For restic.
+pub(crate) fn restrict() -> nix::Result<()> {
+    limit_to(&FOR_FILES)?;
     deny_signals()
 }
 

@@ -1,0 +1,68 @@
+//! Admits a claim's request to move its volume. The leader then evicts pods for the writer, who must be allowed to do so.
+
+use crate::move_plan::Plan;
+use authz::{Attributes, Identity, Verdict};
+use objects::views::Object;
+use objects::{FieldErrors, Key, Status, Timestamp, Value, registry};
+use state::View;
+
+fn check_rights(identity: &Identity, namespace: &str, claims: &[&str], view: &View) -> Result<(), String> {
+    let allows = |verb: &str, resource: &str, name: &str| {
+        let needed = Attributes { verb, resource: resource.into(), namespace, name, ..Attributes::default() };
+        match authz::authorize(view, identity, &needed) {
+            Verdict::No(why) => Err(why),
+            Verdict::Yes(_) => Ok(()),
+        }
+    };
+    for name in claims {
+        allows("patch", "persistentvolumeclaims", name)
+            .or_else(|_| allows("update", "persistentvolumeclaims", name))?;
+    }
+    // The pods can be replaced during the move, so a right for some names is not enough.
+    allows("create", "pods/eviction", "")
+}
+
+/// Returns the warnings.
+pub(crate) fn check(
+    identity: &Identity,
+    claim: &Value,
+    old: Option<&Value>,
+    (view, now): (&View, Timestamp),
+) -> Result<Vec<String>, Status> {
+    let (claim, old, kind) =
+        (Object::of(claim), old.map(Object::of), registry::must(registry::PERSISTENT_VOLUME_CLAIM));
+    let mut errors = FieldErrors::default();
+    moves::validate(claim, old, &mut errors);
+    if !errors.is_empty() {
+        return Err(Status::invalid(kind, claim.name(), errors));
+    }
+    let Some(request) = moves::Request::of(claim) else { return Ok(Vec::new()) };
+    if old.and_then(moves::Request::of).as_ref() == Some(&request) {
+        return Ok(Vec::new());
+    }
+    super::require_level(view, moves::SINCE, "moving a volume")?;
+    let annotation = request.annotation().0;
+    let field = format!("metadata.annotations[{annotation}]");
+    let mut plan = match view.get(&Key::new(kind.id, claim.namespace(), claim.name())) {
+        Some(stored) if old.is_some() => Plan::of(stored, &request, view, now),
+        _ => {
+            Some(Plan { blockers: vec!["a new claim has no volume; remove the annotation".into()], ..Plan::default() })
+        }
+    };
+    let others = plan.iter().flat_map(|plan| &plan.members).map(|member| member.claim.key.name.as_str());
+    let claims = Vec::from_iter(others.chain([claim.name()]));
+    if let Err(why) = check_rights(identity, claim.namespace(), &claims, view) {
+        let why = format!("the annotation {annotation} needs a further permission: {why}");
+        return Err(Status::forbidden(kind, claim.name(), &why).at(field));
+    }
+    let Some(plan) = &mut plan else { return Ok(Vec::new()) };
+    if request.is_restore() && plan.blockers.is_empty() {
+        plan.check_retired(view);
+    }
+    if !plan.blockers.is_empty() {
+        errors.forbidden(field, &format!("the volume cannot move: {}", plan.blockers.join(". ")));
+        return Err(Status::invalid(kind, claim.name(), errors));
+    }
+    let delays = plan.delays.iter().map(|why| format!("the move will wait, because {why}"));
+    Ok(delays.chain(plan.warnings.clone()).collect())
+}

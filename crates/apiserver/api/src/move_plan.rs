@@ -1,0 +1,295 @@
+//! Finds what moves together with a claim's volume, what cannot follow, and what the move must wait for.
+//!
+//! Admission, the leader and the RPC `PlanMove` use the same plan. The scheduler chooses the node afterwards.
+
+use crate::disruption;
+use moves::Request;
+use objects::kinds::node::Summary;
+use objects::storage::{self, Claim, DataSource, SELECTED_NODE};
+use objects::views::{Object, PersistentVolume, PersistentVolumeClaim, Pod, VolumeSnapshotContent, Workload};
+use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, backup};
+use objects::{Key, Record, Timestamp, registry};
+use state::View;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The switch is one transaction, and the volumes are copied at the same time.
+const CLAIMS_MAX: usize = 16;
+const PODS_MAX: usize = 256;
+/// The length of each list of messages.
+const MESSAGES_MAX: usize = 20;
+
+/// A claim and its built-in volume.
+#[derive(Clone, Copy)]
+pub struct Member<'a> {
+    pub claim: &'a Arc<Record>,
+    pub volume: &'a Arc<Record>,
+}
+
+#[derive(Default)]
+pub struct Plan<'a> {
+    pub from: &'a str,
+    pub members: Vec<Member<'a>>,
+    /// The unfinished pods of the members, also those that are terminating or have no node.
+    pub pods: Vec<&'a Arc<Record>>,
+    /// The pods' claims on a lost node that have no backup.
+    pub abandoned: Vec<Key>,
+    pub blockers: Vec<String>,
+    /// The move can start, but it stops no pod while one of these lasts.
+    pub delays: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl<'a> Member<'a> {
+    /// `None` unless the claim is bound to a volume of a built-in class.
+    pub fn of(claim: &'a Arc<Record>, view: &'a View) -> Option<Member<'a>> {
+        let name = claim.view::<PersistentVolumeClaim>().spec().volume_name();
+        let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", name))?;
+        let spec = volume.view::<PersistentVolume>().spec();
+        let is_member = spec.claim_ref().uid() == claim.header.uid
+            && volumes::is_built_in(spec.csi().driver())
+            && volume.annotation(SELECTED_NODE).is_some();
+        if is_member { Some(Member { claim, volume }) } else { None }
+    }
+
+    pub fn node(&self) -> &'a str {
+        self.volume.annotation(SELECTED_NODE).unwrap_or_default()
+    }
+
+    pub fn handle(&self) -> &'a str {
+        self.volume.view::<PersistentVolume>().spec().csi().volume_handle()
+    }
+
+    /// The ID of the claim's latest backup.
+    pub fn backup(&self) -> Option<String> {
+        self.claim.annotation(backup::SECRET)?;
+        let id = backup::Status::of(&self.claim.value()).id;
+        let is_id = (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_id { Some(id) } else { None }
+    }
+}
+
+/// The pods that may still use their claims, each with those claims.
+fn pods_with_claims<'a>(namespace: &'a str, view: &'a View) -> impl Iterator<Item = (&'a Arc<Record>, Vec<Key>)> {
+    let may_run = |pod: &&Arc<Record>| {
+        !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
+            && storage::may_have_claims(pod)
+            && pod.view::<Pod>().metadata().deletion_grace_period_seconds() != Some(0)
+    };
+    let claims = |pod: &Record| Vec::from_iter(storage::claims_of(pod.view()).into_iter().map(|used| used.claim));
+    view.list(registry::POD, namespace, None).filter(may_run).map(move |pod| (pod, claims(pod)))
+}
+
+/// The pods that may still use one of these claims of a namespace.
+pub fn pods_of<'a>(namespace: &'a str, claims: &[Key], view: &'a View) -> Vec<&'a Arc<Record>> {
+    let users = pods_with_claims(namespace, view).filter(|(_, used)| used.iter().any(|key| claims.contains(key)));
+    users.map(|(pod, _)| pod).collect()
+}
+
+/// The claim of a generic ephemeral volume is deleted with its pod.
+pub fn is_ephemeral(claim: &Record) -> bool {
+    claim.header.controller().is_some_and(|owner| owner.kind == "Pod")
+}
+
+/// Whether an operator has declared that the node's host will not return.
+pub fn is_lost(node: &str, view: &View) -> bool {
+    view.get(&Key::new(registry::NODE, "", node)).is_none_or(|node| node.annotation(moves::LOST).is_some())
+}
+
+/// Why a node can neither send nor receive a volume.
+pub fn node_blocker(name: &str, view: &View) -> Option<String> {
+    let Some(node) = view.get(&Key::new(registry::NODE, "", name)) else {
+        return Some(format!("node {name} does not exist"));
+    };
+    if node.annotation(moves::LOST).is_some() {
+        return Some(format!("node {name} is lost; continue with `balsa node retire --lost {name}`"));
+    }
+    if !Summary::of(node).has_capability(moves::CAPABILITY) {
+        return Some(format!(
+            "node {name} cannot move volumes; it needs a worker of version 0.6 or newer with containerd"
+        ));
+    }
+    None
+}
+
+pub fn is_ready(node: &str, view: &View) -> bool {
+    view.get(&Key::new(registry::NODE, "", node)).is_some_and(|node| Summary::of(node).ready == "True")
+}
+
+/// Why no replacement of a pod would start on another node.
+fn pod_blocker(pod: &Record, view: &View) -> Option<String> {
+    let name = &pod.key.name;
+    let Some(owner) = pod.header.controller() else {
+        return Some(format!("pod {name} has no controller that would replace it; delete it first"));
+    };
+    let kind = match (owner.api_version.as_str(), owner.kind.as_str()) {
+        ("apps/v1", "DaemonSet") => {
+            return Some(format!("pod {name} belongs to a DaemonSet, which binds it to its node"));
+        }
+        ("batch/v1", "Job") => return Some(format!("pod {name} belongs to a Job; wait until it has finished")),
+        ("apps/v1", "ReplicaSet") => registry::REPLICA_SET,
+        ("apps/v1", "StatefulSet") => registry::STATEFUL_SET,
+        ("v1", "ReplicationController") => registry::REPLICATION_CONTROLLER,
+        _ => return None,
+    };
+    let workload = view.get(&Key::new(kind, &pod.key.namespace, &owner.name))?;
+    if workload.view::<Workload>().spec().template().spec().node_name().is_empty() {
+        return None;
+    }
+    Some(format!("the template of pod {name} sets spec.nodeName; remove that field"))
+}
+
+/// The snapshots of `sized` volumes.
+fn snapshots(view: &View) -> impl Iterator<Item = &Arc<Record>> {
+    let definition = view.get(&Key::new(registry::DEFINITION, "", &format!("volumesnapshotcontents.{SNAPSHOT_GROUP}")));
+    let kind = definition.and_then(|definition| Some(custom::definition_in(definition)?.id));
+    let contents = kind.into_iter().flat_map(|kind| view.list(kind, "", None));
+    contents.filter(|content| content.view::<VolumeSnapshotContent>().spec().driver() == SIZED_DRIVER)
+}
+
+/// The clones whose data is being copied from a claim.
+pub fn unfinished_clones<'a>(source: &'a Key, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+    view.list(registry::PERSISTENT_VOLUME_CLAIM, &source.namespace, None).filter(|claim| {
+        let volume = || view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &format!("pvc-{}", claim.header.uid)));
+        claim.header.phase.as_deref() != Some("Bound")
+            && claim.header.deletion.is_none()
+            && volume().is_some_and(|volume| volume.header.labels.contains_key(JOB))
+            && Claim::of(claim).source == Some(DataSource::Claim(source.name.to_string()))
+    })
+}
+
+impl<'a> Plan<'a> {
+    /// Adds the claims that share a pod with a member, and are on the same node.
+    fn gather(&mut self, first: Member<'a>, is_restore: bool, view: &'a View) {
+        let pods = Vec::from_iter(pods_with_claims(&first.claim.key.namespace, view));
+        let mut users: BTreeMap<&Key, Vec<usize>> = BTreeMap::new();
+        for (position, (_, claims)) in pods.iter().enumerate() {
+            claims.iter().for_each(|claim| users.entry(claim).or_default().push(position));
+        }
+        let (mut seen, mut taken) = (BTreeSet::from([&first.claim.key]), BTreeSet::new());
+        self.members.push(first);
+        let mut n_done = 0;
+        while n_done < self.members.len() && self.members.len() <= CLAIMS_MAX {
+            let positions = users.get(&self.members[n_done].claim.key).into_iter().flatten();
+            for (pod, claims) in positions.filter(|position| taken.insert(**position)).map(|position| &pods[*position])
+            {
+                self.pods.push(pod);
+                let claims = claims.iter().filter(|key| seen.insert(key)).filter_map(|key| view.get(key));
+                let members = claims.filter(|claim| !is_ephemeral(claim)).filter_map(|claim| Member::of(claim, view));
+                for member in members.filter(|member| member.node() == first.node()) {
+                    if is_restore && member.backup().is_none() {
+                        self.abandoned.push(member.claim.key.clone());
+                    } else {
+                        self.members.push(member);
+                    }
+                }
+            }
+            n_done += 1;
+        }
+    }
+
+    fn check_pods(&mut self, view: &View, now: Timestamp) {
+        for pod in self.pods.iter().filter(|pod| pod.header.deletion.is_none()) {
+            self.blockers.extend(pod_blocker(pod, view));
+            for volume in pod.view::<Pod>().spec().volumes().iter().filter(|volume| volume.host_path().is_set()) {
+                let (name, pod) = (volume.name(), &pod.key.name);
+                self.warnings.push(format!("the hostPath volume {name} of pod {pod} stays on node {}", self.from));
+            }
+        }
+        for obstacle in disruption::obstacles(&self.pods, view, now) {
+            if obstacle.is_lasting { &mut self.blockers } else { &mut self.delays }.push(obstacle.message);
+        }
+    }
+
+    fn check_copies(&mut self, view: &View) {
+        for Member { claim, .. } in &self.members {
+            if claim.header.labels.contains_key(JOB) {
+                self.delays.push(format!("a backup of claim {} is running", claim.key.name));
+            }
+            let clones = unfinished_clones(&claim.key, view);
+            self.delays.extend(clones.map(|clone| format!("the clone {} is being created", clone.key.name)));
+        }
+        for content in snapshots(view).filter(|content| content.annotation(JOB_NODE) == Some(self.from)) {
+            let spec = content.view::<VolumeSnapshotContent>().spec();
+            if self.members.iter().any(|member| member.handle() == spec.source().volume_handle()) {
+                let name = spec.volume_snapshot_ref().name();
+                self.warnings.push(format!("the snapshot {name} stays on node {}", self.from));
+                if content.header.labels.get(JOB).is_some_and(|job| job == "create") {
+                    self.delays.push(format!("the snapshot {name} is being created"));
+                }
+            }
+        }
+    }
+
+    fn check_move(&mut self, request: &Request, view: &View, now: Timestamp) {
+        for node in std::iter::once(self.from).chain(request.named_target()) {
+            self.blockers.extend(node_blocker(node, view));
+        }
+        if self.blockers.is_empty() && !is_ready(self.from, view) {
+            self.delays.push(format!("node {} is not ready", self.from));
+        }
+        self.check_pods(view, now);
+        self.check_copies(view);
+    }
+
+    /// The blockers that concern the request of a restore, but not its plan: the node must be retired first.
+    pub fn check_retired(&mut self, view: &View) {
+        let node = self.from;
+        if !is_lost(node, view) || !trust::Trust::of(view).is_some_and(|trust| trust.has_retired(node)) {
+            self.blockers.push(format!("node {node} is not retired; run `balsa node retire --lost {node}`"));
+        }
+    }
+
+    /// `None` if the claim's volume is already where the request wants it.
+    pub fn of(claim: &'a Arc<Record>, request: &Request, view: &'a View, now: Timestamp) -> Option<Plan<'a>> {
+        let name = &claim.key.name;
+        let Some(first) = Member::of(claim, view) else {
+            let blockers = vec![format!("claim {name} is not bound to a volume of the class local or sized")];
+            return Some(Plan { blockers, ..Plan::default() });
+        };
+        if request.is_met_on(first.node()) {
+            return None;
+        }
+        let mut plan = Plan { from: first.node(), ..Plan::default() };
+        plan.gather(first, request.is_restore(), view);
+        if plan.members.len() > CLAIMS_MAX || plan.pods.len() > PODS_MAX {
+            let why = format!(
+                "more than {CLAIMS_MAX} claims or {PODS_MAX} pods would move together; stop their workloads first"
+            );
+            return Some(Plan { from: plan.from, blockers: vec![why], ..Plan::default() });
+        }
+        if is_ephemeral(claim) {
+            plan.blockers.push(format!("claim {name} is deleted with its pod, so it cannot move"));
+        }
+        for Member { claim, volume } in &plan.members {
+            if claim.header.deletion.is_some() || volume.header.deletion.is_some() {
+                plan.blockers.push(format!("claim {} or its volume is being deleted", claim.key.name));
+            }
+        }
+        if !request.is_restore() {
+            plan.check_move(request, view, now);
+        } else if first.backup().is_none() {
+            plan.blockers.push(format!("claim {name} has no backup"));
+        }
+        for messages in [&mut plan.blockers, &mut plan.delays, &mut plan.warnings] {
+            messages.truncate(MESSAGES_MAX);
+        }
+        Some(plan)
+    }
+
+    /// The pods whose replacements need a node.
+    pub fn remaining_pods(&self) -> Vec<Key> {
+        let has_replacement = self.pods.iter().any(|pod| pod.header.deletion.is_none());
+        let remaining = self.pods.iter().filter(|pod| !has_replacement || pod.header.deletion.is_none());
+        remaining.map(|pod| pod.key.clone()).collect()
+    }
+
+    pub fn claims(&self) -> Vec<Key> {
+        self.members.iter().map(|member| member.claim.key.clone()).collect()
+    }
+
+    /// Whether a volume is part of a move that has not ended.
+    pub fn has_moving_member(&self) -> bool {
+        self.members.iter().any(|member| volumes::moves::is_moving(member.volume.view::<Object>()))
+    }
+}

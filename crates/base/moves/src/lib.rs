@@ -1,0 +1,22 @@
+//! The move of a built-in volume to another node: its request, its record, its phases, and the status that users see.
+//!
+//! Pure. docs/internals/moves.md describes the design.
+
+mod phases;
+mod record;
+mod request;
+mod status;
+
+pub use phases::{Facts, Next, next};
+pub use record::{Duty, Move, Phase, RECORD};
+pub use request::{RATE, Request, bytes_per_second, validate};
+pub use status::{STATUS, Stage, Status};
+
+/// The feature level from which the masters move volumes.
+pub const SINCE: u32 = 6;
+/// The worker can send and receive volumes.
+pub const CAPABILITY: &str = "volume-moves";
+/// On a Node whose host will not return. `balsa node retire --lost` sets it.
+pub const LOST: &str = "balsa.dev/lost";
+/// How long the old copy of a volume stays.
+pub const KEPT_MS: i64 = 24 * 3_600_000;

@@ -1,0 +1,108 @@
+//! What the annotations of a claim ask for.
+
+use objects::views::Object;
+use objects::volumes::moves::{FROM, REQUESTS, RESTORE, TO};
+use objects::{FieldErrors, Quantity, json};
+use serde::{Deserialize, Serialize};
+
+/// On a claim: the bytes per second that its move may send, as a quantity.
+pub const RATE: &str = "balsa.dev/move-rate";
+const RATE_DEFAULT: u64 = 100 << 20;
+const RATES: std::ops::RangeInclusive<i64> = 1 << 20..=100 << 30;
+
+/// Each variant has the name of a node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Request {
+    To(String),
+    From(String),
+    Restore(String),
+}
+
+impl Request {
+    pub fn of(claim: Object) -> Option<Request> {
+        let node = |key: &str| claim.annotation(key).map(String::from);
+        node(TO)
+            .map(Request::To)
+            .or_else(|| node(FROM).map(Request::From))
+            .or_else(|| node(RESTORE).map(Request::Restore))
+    }
+
+    /// The key and the value of its annotation.
+    pub fn annotation(&self) -> (&'static str, &str) {
+        match self {
+            Request::To(node) => (TO, node),
+            Request::From(node) => (FROM, node),
+            Request::Restore(node) => (RESTORE, node),
+        }
+    }
+
+    pub fn named_target(&self) -> Option<&str> {
+        match self {
+            Request::To(node) => Some(node),
+            Request::From(_) | Request::Restore(_) => None,
+        }
+    }
+
+    pub fn is_restore(&self) -> bool {
+        matches!(self, Request::Restore(_))
+    }
+
+    /// Whether a volume on this node needs no move. A tool that applies the annotation again then causes none.
+    pub fn is_met_on(&self, node: &str) -> bool {
+        match self {
+            Request::To(wanted) => node == wanted,
+            Request::From(left) | Request::Restore(left) => node != left,
+        }
+    }
+}
+
+fn parse_rate(text: &str) -> Option<u64> {
+    let rate = Quantity::parse(text)?.value();
+    if RATES.contains(&rate) { Some(rate.unsigned_abs()) } else { None }
+}
+
+pub fn bytes_per_second(claim: Object) -> u64 {
+    claim.annotation(RATE).and_then(parse_rate).unwrap_or(RATE_DEFAULT)
+}
+
+/// Checks the annotations that differ from those of the stored claim.
+pub fn validate(claim: Object, old: Option<Object>, errors: &mut FieldErrors) {
+    let changed =
+        |key: &str| claim.annotation(key).filter(|value| old.and_then(|old| old.annotation(key)) != Some(value));
+    let path = |key: &str| format!("metadata.annotations[{key}]");
+    for key in REQUESTS {
+        let Some(node) = changed(key) else { continue };
+        if !objects::validate::is_dns_subdomain(node) {
+            errors.invalid(path(key), &json!(node), "must be the name of a node");
+        }
+        if let Some(other) = REQUESTS.into_iter().find(|other| *other != key && claim.annotation(other).is_some()) {
+            errors.forbidden(path(key), &format!("cannot be combined with {other}; remove one of them"));
+        }
+    }
+    if let Some(rate) = changed(RATE).filter(|rate| parse_rate(rate).is_none()) {
+        errors.invalid(path(RATE), &json!(rate), "must be the bytes per second, from 1Mi to 100Gi");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_request_names_its_annotation() {
+        for (annotations, named) in [
+            (json!({TO: "Node 1"}), TO),
+            (json!({FROM: ""}), FROM),
+            (json!({TO: "a", RESTORE: "b"}), "cannot be combined"),
+            (json!({TO: "a", RATE: "fast"}), RATE),
+            (json!({RATE: "10"}), RATE),
+        ] {
+            let (claim, mut errors) = (json!({"metadata": {"annotations": annotations}}), FieldErrors::default());
+            validate(Object::of(&claim), Some(Object::of(&claim)), &mut errors);
+            assert!(errors.is_empty(), "a stored value stays valid");
+            validate(Object::of(&claim), None, &mut errors);
+            assert!(format!("{errors:?}").contains(named), "{errors:?}");
+        }
+    }
+}

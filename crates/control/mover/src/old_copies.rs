@@ -1,0 +1,36 @@
+//! Decides when the old copy of a moved volume is deleted.
+
+use crate::{Context, writes};
+use api::move_plan::{is_lost, is_ready};
+use moves::{KEPT_MS, Move};
+use objects::storage::SELECTED_NODE;
+use objects::{Key, Record, registry};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A volume has at most one old copy, and that ends with it. Otherwise a namespace could fill the nodes beyond its quota.
+pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
+    let (view, now) = (context.view, context.now);
+    let mut newest: BTreeMap<&str, i64> = BTreeMap::new();
+    for (_, moving) in old {
+        let started_ms = newest.entry(&moving.volume).or_insert(moving.started_ms);
+        *started_ms = moving.started_ms.max(*started_ms);
+    }
+    for (copy, moving) in old {
+        let is_due = match view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &moving.volume)) {
+            None => true,
+            Some(_) if copy.header.deletion.is_some() || moving.started_ms < newest[moving.volume.as_str()] => true,
+            // While the volume's node is down, this may be the last copy.
+            Some(volume) => {
+                now.0.saturating_sub(moving.since_ms) >= KEPT_MS
+                    && is_ready(volume.annotation(SELECTED_NODE).unwrap_or_default(), view)
+            }
+        };
+        // Until it is set aside, the data does not have the handle that would be deleted.
+        if (is_due && moving.is_set_aside) || is_lost(&moving.from, view) {
+            let mut object = copy.value();
+            writes::discard(&mut object, now);
+            context.round.actions.extend(writes::update(copy, object));
+        }
+    }
+}

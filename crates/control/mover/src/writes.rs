@@ -1,0 +1,90 @@
+//! The changes that a move makes to volumes and claims.
+
+use api::move_plan::Member;
+use controllers::Action;
+use moves::{Move, Request};
+use objects::storage::SELECTED_NODE;
+use objects::views::{Object, PersistentVolume, ReclaimPolicy};
+use objects::volumes::moves::MOVING;
+use objects::volumes::protocol::Source;
+use objects::volumes::{JOB, JOB_NODE, SOURCE};
+use objects::{Record, Timestamp, Value, json};
+use std::sync::Arc;
+
+/// With this annotation, the volume controller reclaims a volume whose claim is bound to another.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+/// Nothing if the object is unchanged.
+pub(crate) fn update(record: &Arc<Record>, object: Value) -> Option<Action> {
+    if object == record.value() { None } else { Some(Action::Update { record: record.clone(), object }) }
+}
+
+pub(crate) fn set_node(volume: &mut Value, node: &str) {
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    PersistentVolume::edit(volume).metadata().annotations().insert(SELECTED_NODE, node);
+    PersistentVolume::edit(volume).spec().node_affinity().set(json!({"required": {"nodeSelectorTerms": [term]}}));
+}
+
+pub(crate) fn remove_annotation(object: &mut Value, key: &str) {
+    if Object::of(object).annotation(key).is_some() {
+        Object::edit(object).metadata().annotations().members_mut().remove(key);
+    }
+}
+
+pub(crate) fn set_mark(volume: &mut Value, mark: Option<&str>) {
+    match mark {
+        Some(mark) => Object::edit(volume).metadata().annotations().insert(MOVING, mark),
+        None => remove_annotation(volume, MOVING),
+    }
+}
+
+/// For a volume whose record an administrator has removed.
+pub(crate) fn unmarked(volume: &Arc<Record>) -> Action {
+    let mut object = volume.value();
+    set_mark(&mut object, None);
+    Action::Update { record: volume.clone(), object }
+}
+
+/// A newer request stays.
+pub(crate) fn remove_request(claim: &mut Value, request: &Request) {
+    let (key, node) = request.annotation();
+    if Object::of(claim).annotation(key) == Some(node) {
+        remove_annotation(claim, key);
+    }
+}
+
+/// The PersistentVolume of the new copy. Like any other, it counts against the space of its node.
+pub(crate) fn new_copy(member: Member, moving: &Move) -> Value {
+    let (name, spec) =
+        (format!("pvc-{}-{}", member.claim.header.uid, moving.id), member.volume.view::<PersistentVolume>().spec());
+    let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: spec.csi().driver()}});
+    let mut copy = json!({"metadata": metadata, "spec": spec});
+    PersistentVolume::edit(&mut copy).spec().csi().volume_handle().set(name);
+    PersistentVolume::edit(&mut copy).spec().persistent_volume_reclaim_policy().set(ReclaimPolicy::Retain);
+    set_node(&mut copy, &moving.to);
+    moving.store(&mut copy);
+    if moving.request.is_restore() {
+        let claim = format!("{}/{}", member.claim.key.namespace, member.claim.key.name);
+        let source = json!(Source::Backup { claim, id: member.backup() }).to_string();
+        Object::edit(&mut copy).metadata().annotations().insert(SOURCE, source);
+        Object::edit(&mut copy).metadata().annotations().insert(JOB_NODE, moving.to.as_str());
+        Object::edit(&mut copy).metadata().labels().insert(JOB, "create");
+    }
+    copy
+}
+
+pub(crate) fn set_released(copy: &mut Value, reason: &str, message: &str, now: Timestamp) {
+    let status =
+        json!({"phase": "Released", "reason": reason, "message": message, "lastPhaseTransitionTime": now.rfc3339()});
+    PersistentVolume::edit(copy).status().set(status);
+}
+
+/// Leaves a copy to the volume controller, which has its worker delete it.
+pub(crate) fn discard(copy: &mut Value, now: Timestamp) {
+    remove_annotation(copy, moves::RECORD);
+    if Object::of(copy).label(JOB).is_some() {
+        Object::edit(copy).metadata().labels().members_mut().remove(JOB);
+    }
+    PersistentVolume::edit(copy).spec().persistent_volume_reclaim_policy().set(ReclaimPolicy::Delete);
+    set_released(copy, "UnusedCopy", "The copy is being deleted.", now);
+}

@@ -1,0 +1,147 @@
+//! Chooses the node to which some volumes move. Every pod of their claims must pass the filters there, together.
+
+use crate::columns::Slot;
+use crate::{Case, Model, NodeInfo, filter};
+use objects::Key;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Each check of a node counts the affinities of all pods again.
+const CHECKS_MAX: usize = 32;
+/// The nodes whose reasons an error names.
+const REASONS_MAX: usize = 5;
+/// A volume does not move to a node with one of these, whatever its pods tolerate.
+const UNFIT: [&str; 3] =
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable", "node.kubernetes.io/disk-pressure"];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Relocation<'a> {
+    pub claims: &'a [Key],
+    /// Other claims of the pods that will not be on the old node.
+    pub abandoned: &'a [Key],
+    pub pods: &'a [Key],
+    pub from: &'a str,
+    /// The only node to consider.
+    pub to: Option<&'a str>,
+    /// The capability that the node needs.
+    pub capability: &'a str,
+    /// The space for the volumes is already counted on that node.
+    pub is_reserved: bool,
+    /// The pods of other moves, with the nodes that they will have.
+    pub incoming: &'a [(Key, String)],
+}
+
+impl Model {
+    /// Returns the best node, or the reasons why there is none.
+    pub fn relocation_target(&mut self, relocation: Relocation) -> Result<String, String> {
+        let Relocation { claims, abandoned, pods, incoming, .. } = relocation;
+        let pods = Vec::from_iter(pods.iter().filter_map(|key| self.pod(key)));
+        let ephemeral = pods.iter().flat_map(|pod| &pod.claims).filter(|used| used.owner.is_some());
+        self.storage.ignored =
+            claims.iter().chain(abandoned).chain(ephemeral.map(|used| &used.claim)).cloned().collect();
+
+        let pods = Vec::from_iter(pods.iter().map(|pod| pod.key.clone()));
+        let (news, mut homes) = (self.news.clone(), BTreeMap::new());
+        for key in pods.iter().chain(incoming.iter().map(|(key, _)| key)) {
+            homes.insert(key.clone(), self.node_of(key).map(|slot| self.columns.places[slot].name.clone()));
+        }
+        for (key, node) in incoming {
+            if let Some(slot) = self.slot_of_node(node) {
+                self.relocate(key, Some(slot));
+            }
+        }
+        let chosen = self.choose(Relocation { pods: &pods, ..relocation });
+        for (key, home) in homes {
+            let slot = home.map(|name| self.columns.slot(&name));
+            self.relocate(&key, slot);
+        }
+        self.storage.ignored.clear();
+        self.news = news;
+        chosen
+    }
+
+    /// A slot without a node is freed with its last pod.
+    fn slot_of_node(&self, name: &str) -> Option<Slot> {
+        self.node(name).and(self.columns.slots.get(name).copied())
+    }
+
+    fn choose(&mut self, relocation: Relocation) -> Result<String, String> {
+        let (mut rejected, mut n_checks) = (Vec::new(), 0);
+        for (name, reason) in self.candidates(relocation) {
+            let reason = reason.or_else(|| self.check_node(relocation, self.node(&name)?));
+            let reason = match reason {
+                Some(reason) => reason,
+                None if n_checks == CHECKS_MAX => break,
+                None => {
+                    n_checks += 1;
+                    let Some(reason) = self.check_pods(relocation.pods, &name) else { return Ok(name) };
+                    reason
+                }
+            };
+            rejected.push(format!("{name}: {reason}"));
+        }
+        rejected.truncate(REASONS_MAX);
+        if rejected.is_empty() {
+            return Err("the cluster has no other node".into());
+        }
+        Err(format!("no node fits ({})", rejected.join("; ")))
+    }
+
+    /// The best first, each with the reason that already excludes it.
+    fn candidates(&mut self, relocation: Relocation) -> Vec<(String, Option<String>)> {
+        relocation.pods.iter().for_each(|key| self.relocate(key, None));
+        let mut candidates = Vec::new();
+        match relocation.pods.first().and_then(|key| Some((key, self.explain(key)?))) {
+            Some((key, reports)) => {
+                for report in reports {
+                    // The pod may need one of the others, which have no node at the moment.
+                    let is_open = ["", "InterPodAffinity"].contains(&report.filter);
+                    let reason = if is_open { None } else { Some(pod_reason(key, &report.reasons)) };
+                    candidates.push((report.node, reason));
+                }
+            }
+            None => {
+                let mut nodes = Vec::from_iter(self.nodes());
+                nodes.sort_by_key(|node| Reverse(self.storage.free_bytes(node)));
+                candidates.extend(nodes.iter().map(|node| (node.name.to_string(), None)));
+            }
+        }
+        candidates.retain(|(name, _)| name != relocation.from && relocation.to.is_none_or(|to| to == name));
+        candidates
+    }
+
+    fn check_node(&self, relocation: Relocation, node: &NodeInfo) -> Option<String> {
+        if !node.capabilities.contains(relocation.capability) {
+            return Some("it needs a worker of version 0.6 or newer with containerd".into());
+        }
+        // Nothing is known about the tolerations of future pods.
+        let is_unguided = relocation.pods.is_empty() && relocation.to.is_none();
+        let mut taints = node.taints.iter().filter(|taint| taint.effect != "PreferNoSchedule");
+        if let Some(taint) = taints.find(|taint| is_unguided || UNFIT.contains(&taint.key.as_str())) {
+            return Some(format!("it has the taint {}", taint.key));
+        }
+        if node.unschedulable {
+            return Some("it is cordoned".into());
+        }
+        self.storage.check_room(relocation.claims, node, relocation.is_reserved).map(|reason| reason.to_string())
+    }
+
+    /// Checks each pod while the others are on the node.
+    fn check_pods(&mut self, pods: &[Key], name: &str) -> Option<String> {
+        let slot = self.slot_of_node(name);
+        pods.iter().for_each(|key| self.relocate(key, slot));
+        for key in pods {
+            self.relocate(key, None);
+            let (Some(pod), Some(node)) = (self.pod(key), self.node(name)) else { continue };
+            if let Err((_, reasons)) = filter::fits(&Case::new(self, &pod), node) {
+                return Some(pod_reason(key, &reasons));
+            }
+            self.relocate(key, slot);
+        }
+        None
+    }
+}
+
+fn pod_reason(pod: &Key, reasons: &[impl ToString]) -> String {
+    format!("{}, for pod {}", Vec::from_iter(reasons.iter().map(ToString::to_string)).join(", "), pod.name)
+}

@@ -1,0 +1,194 @@
+//! Decides which files a pass must compare by their contents.
+//!
+//! rsync skips a file whose size and modification time are equal at both ends, which proves nothing. So the source lists
+//! every file that is not proven unchanged, and the target gives those a different time.
+
+use super::helper::Size;
+use super::tree::{self, Id};
+use anyhow::Result;
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
+use std::collections::{HashMap, HashSet};
+use std::io::{self, BufRead, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::SystemTime;
+
+/// A change in the same tick of the file system's clock leaves the `ctime` as it is. The coarsest tick is one second.
+const RECENT_S: i64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Stamp {
+    /// The device and the inode number.
+    inode: (u64, u64),
+    /// Seconds and nanoseconds.
+    changed: (i64, u32),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Scanned {
+    id: Id,
+    stamp: Stamp,
+    parent: usize,
+    /// Of a regular file. `None` for any other entry.
+    modified_s: Option<i64>,
+}
+
+/// The entries of a volume, in the order of the walk.
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    entries: Vec<Scanned>,
+    started_s: i64,
+    pub(super) size: Size,
+}
+
+/// The files that had this stamp during all of the last pass.
+#[derive(Debug, Default)]
+pub(super) struct Proven(HashMap<Id, Stamp>);
+
+impl Scan {
+    pub(super) fn of(root: &Path, now: SystemTime) -> Result<Scan> {
+        let started_s = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
+        let mut scan = Scan { started_s, ..Scan::default() };
+        tree::walk(root, |tree::Entry { id, meta, parent, .. }| {
+            let stamp = Stamp { inode: (meta.dev(), meta.ino()), changed: (meta.ctime(), meta.ctime_nsec() as u32) };
+            scan.entries.push(Scanned { id, stamp, parent, modified_s: meta.is_file().then(|| meta.mtime()) });
+            let n_names = if meta.is_dir() { 1 } else { meta.nlink().max(1) };
+            scan.size.used_bytes = scan.size.used_bytes.saturating_add(meta.blocks() * 512 / n_names);
+            scan.size.apparent_bytes = scan.size.apparent_bytes.saturating_add(meta.size() / n_names);
+            Ok(())
+        })?;
+        Ok(scan)
+    }
+
+    pub(super) fn is_same_as(&self, other: &Scan) -> bool {
+        self.entries == other.entries
+    }
+
+    /// What a pass has proven that started with this scan and a sync, and ended with the scan `after`.
+    pub(super) fn proven_by(&self, after: &Scan) -> Proven {
+        let after: HashMap<Id, Stamp> = after.entries.iter().map(|entry| (entry.id, entry.stamp)).collect();
+        let has_changed = |entry: &Scanned| {
+            after.get(&entry.id) != Some(&entry.stamp)
+                || entry.stamp.changed.0 >= self.started_s.saturating_sub(RECENT_S)
+        };
+        // rsync may have read another file at such a path. A rename changes both a directory and its parent.
+        let mut may_have_moved = vec![false; self.entries.len()];
+        let mut doubted = HashSet::new();
+        for (position, entry) in self.entries.iter().enumerate().skip(1) {
+            may_have_moved[position] =
+                may_have_moved[entry.parent] || (has_changed(entry) && has_changed(&self.entries[entry.parent]));
+            // rsync reads a file through only one of its names.
+            if may_have_moved[position] || has_changed(entry) {
+                doubted.insert(entry.stamp.inode);
+            }
+        }
+        let files = self.entries.iter().filter(|entry| entry.modified_s.is_some());
+        Proven(files.filter(|file| !doubted.contains(&file.stamp.inode)).map(|file| (file.id, file.stamp)).collect())
+    }
+
+    fn unproven<'a>(&'a self, proven: &'a Proven) -> impl Iterator<Item = (Id, i64)> {
+        let unproven = self.entries.iter().filter(|entry| proven.0.get(&entry.id) != Some(&entry.stamp));
+        unproven.filter_map(|entry| Some((entry.id, entry.modified_s?)))
+    }
+
+    pub(super) fn write_unproven(&self, proven: &Proven, output: &mut impl Write) -> io::Result<()> {
+        self.unproven(proven)
+            .try_for_each(|(id, modified_s)| output.write_all(&[&id[..], &modified_s.to_le_bytes()].concat()))
+    }
+}
+
+/// Prepares the target for a pass. `input` is what `write_unproven` has written.
+pub(super) fn invalidate(root: &Path, mut input: impl BufRead) -> Result<()> {
+    let mut unproven = HashMap::new();
+    while !input.fill_buf()?.is_empty() {
+        let (mut id, mut seconds) = (Id::default(), [0; 8]);
+        input.read_exact(&mut id).and_then(|()| input.read_exact(&mut seconds))?;
+        unproven.insert(id, i64::from_le_bytes(seconds));
+    }
+    drop(input);
+    let mut linked = HashSet::new();
+    tree::walk(root, |tree::Entry { path, id, meta, .. }| {
+        // rsync never separates two names of a file, and a write in place would change both. It links them again.
+        let inode = (meta.dev(), meta.ino());
+        if linked.contains(&inode) {
+            return Ok(std::fs::remove_file(path)?);
+        }
+        if !meta.is_dir() && meta.nlink() > 1 {
+            linked.insert(inode);
+        }
+        let Some(modified_s) = unproven.get(&id).filter(|_| meta.is_file()) else { return Ok(()) };
+        // It is nearer to zero, so the file system can store it if it can store the real time.
+        let other_s = if *modified_s > 0 { modified_s - 1 } else { modified_s + 1 };
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+            last_modification: Timespec { tv_sec: other_s, tv_nsec: 0 },
+        };
+        Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is `PATH:INODE:CTIME`, and a directory's path ends with a slash. The scan starts at the second 100.
+    fn scan(words: &str) -> Scan {
+        let paths = Vec::from_iter(words.split(' ').map(|word| word.split(':').next().unwrap()));
+        let entry = |word: &str| {
+            let [path, inode, changed] = word.split(':').collect::<Vec<_>>()[..] else { panic!("{word}") };
+            let mut id = Id::default();
+            id[..path.len()].copy_from_slice(path.as_bytes());
+            let parent =
+                paths.iter().rposition(|above| above.ends_with('/') && *above != path && path.starts_with(above));
+            let stamp = Stamp { inode: (0, inode.parse().unwrap()), changed: (changed.parse().unwrap(), 0) };
+            Scanned {
+                id,
+                stamp,
+                parent: parent.unwrap_or(0),
+                modified_s: if path.ends_with('/') { None } else { Some(0) },
+            }
+        };
+        Scan { entries: words.split(' ').map(entry).collect(), started_s: 100, size: Size::default() }
+    }
+
+    #[test]
+    fn a_file_is_skipped_only_if_nothing_can_have_changed_it() {
+        const BEFORE: &str = "/:1:1 /a/:2:1 /a/f:3:1 /b/:4:1 /b/f:5:1";
+        for (before, after, next, expected) in [
+            (BEFORE, BEFORE, BEFORE, ""),
+            // A write, during the pass and after it.
+            (BEFORE, "/:1:1 /a/:2:1 /a/f:3:101 /b/:4:1 /b/f:5:1", "", "/a/f"),
+            (BEFORE, BEFORE, "/:1:1 /a/:2:1 /a/f:3:1 /b/:4:1 /b/f:5:200", "/b/f"),
+            // The next write can fall into the same tick.
+            ("/:1:1 /f:2:99", "/:1:1 /f:2:99", "", "/f"),
+            // The directories are swapped after the pass, or swapped and swapped back during it.
+            (BEFORE, BEFORE, "/:1:200 /a/:4:200 /a/f:5:1 /b/:2:200 /b/f:3:1", "/a/f /b/f"),
+            (BEFORE, "/:1:101 /a/:2:101 /a/f:3:1 /b/:4:101 /b/f:5:1", "", "/a/f /b/f"),
+            // A new file changes only its own directory.
+            (BEFORE, "/:1:1 /a/:2:101 /a/f:3:1 /a/g:6:101 /b/:4:1 /b/f:5:1", "", "/a/g"),
+            // A file with a second name in a swapped directory.
+            ("/:1:1 /a/:2:1 /a/f:3:1 /g:3:1", "/:1:101 /a/:2:101 /a/f:3:1 /g:3:1", "", "/a/f /g"),
+        ] {
+            let (proven, next) =
+                (scan(before).proven_by(&scan(after)), scan(if next.is_empty() { after } else { next }));
+            let paths =
+                next.unproven(&proven).map(|(id, _)| String::from_utf8_lossy(&id).trim_end_matches('\0').to_string());
+            assert_eq!(Vec::from_iter(paths).join(" "), expected, "{before}, then {after}");
+        }
+    }
+
+    #[test]
+    fn the_target_keeps_one_name_of_each_file_and_gives_the_listed_files_another_time() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::fs::write(path("a"), "").unwrap();
+        for name in ["b", "c"] {
+            std::fs::hard_link(path("a"), path(name)).unwrap();
+        }
+        let (mut listed, modified_s) = (Vec::new(), path("a").metadata().unwrap().mtime());
+        Scan::of(root.path(), SystemTime::now()).unwrap().write_unproven(&Proven::default(), &mut listed).unwrap();
+        invalidate(root.path(), &listed[..]).unwrap();
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
+        assert_ne!(path("a").metadata().unwrap().mtime(), modified_s);
+    }
+}

@@ -1,0 +1,225 @@
+//! The process that works on a volume during its move: `balsa transfer-volume`.
+//!
+//! Its root has the system's libraries, rsync, and the volume as `/data`, which is read-only on the source. The worker
+//! writes commands to its standard input, a socket, and reads the replies there. Each is one line of JSON.
+
+use super::changes::{Proven, Scan};
+use super::{rsync, tree};
+use crate::images::FileSystem;
+use crate::privileges;
+use crate::root::{self, bind, mount_memory, restrict};
+use anyhow::{Context, Result, ensure};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::mount::MsFlags;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+pub const HELPER_COMMAND: &str = "transfer-volume";
+/// The root is built here. Every host has this directory, so even a full disk needs no new one.
+const ROOT: &str = "/sys";
+pub(super) const DATA: &str = "/data";
+const IMAGE: &str = "image";
+
+/// What is mounted as `/data`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Mount {
+    Directory(PathBuf),
+    Device {
+        device: String,
+        file_system: FileSystem,
+    },
+    /// A raw block volume, as the only file of a directory.
+    Image(PathBuf),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Setup {
+    pub(super) mount: Mount,
+    pub(super) is_target: bool,
+    /// The worker listens on it.
+    pub(super) port: u16,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Pull {
+    pub(super) is_last: bool,
+    pub(super) is_empty: bool,
+    pub(super) has_holes: bool,
+    pub(super) bytes_per_second: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Command {
+    Confine(Setup),
+    Measure,
+    /// On the source, in the order of a pass.
+    Scan {
+        is_last: bool,
+    },
+    SendUnproven,
+    Serve,
+    Prove,
+    SendListing,
+    CheckUnchanged,
+    /// On the target.
+    ReceiveUnproven,
+    Pull(Pull),
+    CompareListing,
+    Sync,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Size {
+    pub(super) used_bytes: u64,
+    /// With the holes.
+    pub(super) apparent_bytes: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Reply {
+    Progress(u8),
+    Done(Size),
+    Failed(String),
+}
+
+#[derive(Default)]
+struct Helper {
+    port: u16,
+    is_block: bool,
+    /// The volume. It stays open, because `syncfs` reports only the failed writes since the opening.
+    data: Option<File>,
+    /// The scan at the start of the current pass.
+    scan: Scan,
+    proven: Proven,
+}
+
+fn mount_data(mount: &Mount, at: &Path, flags: MsFlags) -> Result<()> {
+    std::fs::create_dir(at)?;
+    match mount {
+        Mount::Directory(path) => bind(path, at)?,
+        Mount::Device { device, file_system } => {
+            file_system.mount_again(device, at).context("cannot mount the volume")?
+        }
+        Mount::Image(image) => {
+            mount_memory(at, "size=4k,nr_inodes=8,mode=700")?;
+            File::create(at.join(IMAGE))?;
+            bind(image, &at.join(IMAGE))?;
+            restrict(&at.join(IMAGE), flags)?;
+        }
+    }
+    restrict(at, flags)
+}
+
+impl Helper {
+    fn confine(&mut self, Setup { mount, is_target, port }: &Setup) -> Result<()> {
+        let at = Path::new(ROOT);
+        root::build(at, "rsync")?;
+        for directory in ["dev", "tmp"] {
+            std::fs::create_dir(at.join(directory))?;
+        }
+        mount_memory(&at.join("tmp"), "size=1m,mode=700")?;
+        // No real device is needed, and rsync could change its mode.
+        File::create(at.join("tmp/null"))?;
+        std::os::unix::fs::symlink("/tmp/null", at.join("dev/null"))?;
+        std::fs::write(at.join(rsync::CONFIG_FILE), rsync::CONFIG)?;
+        let access = if *is_target { MsFlags::empty() } else { MsFlags::MS_RDONLY };
+        mount_data(mount, &at.join("data"), MsFlags::MS_NOEXEC | access)?;
+        restrict(at, MsFlags::MS_RDONLY)?;
+        root::enter(at)?;
+        privileges::limit_to(if *is_target { &privileges::FOR_FILES } else { &privileges::FOR_SERVING })?;
+        (self.port, self.is_block) = (*port, matches!(mount, Mount::Image(_)));
+        self.data = Some(File::open(if self.is_block { Path::new(DATA).join(IMAGE) } else { DATA.into() })?);
+        Ok(())
+    }
+
+    fn data(&self) -> Result<&File> {
+        self.data.as_ref().context("the process is not confined")
+    }
+
+    fn connect(&self) -> Result<TcpStream> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    /// Whether the first write to a mapped page after a sync changes the file's `ctime`, and so does a rename.
+    fn has_reliable_times(&self) -> Result<bool> {
+        let known = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
+        Ok(!self.is_block && known.contains(&statfs(DATA)?.filesystem_type()))
+    }
+
+    /// The sync follows the scan. A page that is dirty before it is read by this pass, and a later write changes a time.
+    fn scan(&mut self, is_last: bool) -> Result<Size> {
+        self.scan = Scan::of(Path::new(DATA), SystemTime::now())?;
+        if self.is_block {
+            // The loop device writes past the cache.
+            posix_fadvise(self.data()?, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        } else if !is_last {
+            nix::unistd::syncfs(self.data()?).context("cannot sync the volume")?;
+        }
+        Ok(self.scan.size)
+    }
+
+    fn send(&self, write: impl FnOnce(&mut BufWriter<TcpStream>) -> Result<()>) -> Result<()> {
+        let mut output = BufWriter::new(self.connect()?);
+        write(&mut output)?;
+        Ok(output.flush()?)
+    }
+
+    fn perform(&mut self, command: &Command, progress: &mut dyn FnMut(u8)) -> Result<Size> {
+        let data = Path::new(DATA);
+        if !matches!(command, Command::Confine(_)) {
+            self.data()?;
+        }
+        match command {
+            Command::Confine(setup) => self.confine(setup)?,
+            Command::Measure => return Ok(Scan::of(data, SystemTime::now())?.size),
+            Command::Scan { is_last } => return self.scan(*is_last),
+            Command::SendUnproven => self.send(|output| Ok(self.scan.write_unproven(&self.proven, output)?))?,
+            Command::Serve => rsync::serve(self.connect()?)?,
+            Command::Prove if self.has_reliable_times()? => {
+                self.proven = Proven::default();
+                self.proven = self.scan.proven_by(&Scan::of(data, SystemTime::now())?);
+            }
+            Command::Prove => {}
+            Command::SendListing => self.send(|output| tree::write_listing(data, output))?,
+            Command::CheckUnchanged => {
+                let is_unchanged = self.scan.is_same_as(&Scan::of(data, SystemTime::now())?);
+                ensure!(
+                    is_unchanged,
+                    "the volume was modified after its pods had stopped; stop the program that writes to it"
+                );
+            }
+            Command::ReceiveUnproven => super::changes::invalidate(data, BufReader::new(self.connect()?))?,
+            Command::Pull(pull) => rsync::pull(self.port, *pull, self.is_block, progress)?,
+            Command::CompareListing => tree::compare_listing(data, BufReader::new(self.connect()?))?,
+            Command::Sync => nix::unistd::syncfs(self.data()?)?,
+        }
+        Ok(Size::default())
+    }
+}
+
+/// The body of the process.
+pub fn run_helper() -> Result<()> {
+    let mut socket = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+    let ((sender, commands), lines) = (std::sync::mpsc::channel(), BufReader::new(socket.try_clone()?).lines());
+    std::thread::Builder::new().spawn(move || {
+        lines.map_while(Result::ok).for_each(|line| drop(sender.send(line)));
+        // The worker has exited, possibly during a command.
+        std::process::exit(0)
+    })?;
+    let mut helper = Helper::default();
+    for line in commands {
+        let mut reply = |reply: Reply| writeln!(socket, "{}", objects::json!(reply));
+        let performed =
+            helper.perform(&serde_json::from_str(&line)?, &mut |percent| drop(reply(Reply::Progress(percent))));
+        reply(performed.map_or_else(|error| Reply::Failed(format!("{error:#}")), Reply::Done))?;
+    }
+    Ok(())
+}
