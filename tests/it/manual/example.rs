@@ -8,14 +8,14 @@
 const SEPARATOR: &str = "== the next block\n";
 
 #[derive(Debug, Default)]
-pub(super) struct Example {
-    pub(super) script: String,
+pub(crate) struct Example {
+    pub(crate) script: String,
     /// The lines of each `sh` block.
     expected: Vec<Vec<String>>,
 }
 
 impl Example {
-    pub(super) fn of(guide: &str) -> Result<Example, String> {
+    pub(crate) fn of(guide: &str) -> Result<Example, String> {
         let (mut example, mut lines, mut is_inside) = (Example::default(), guide.lines(), false);
         while let Some(line) = lines.next() {
             if let Some(language) = line.strip_prefix("```") {
@@ -58,7 +58,7 @@ impl Example {
     }
 
     /// The first line that the guide shows and the script did not print.
-    pub(super) fn missing_line(&self, printed: &str) -> Option<&str> {
+    pub(crate) fn missing_line(&self, printed: &str) -> Option<&str> {
         let mut outputs = printed.split(SEPARATOR).skip(1);
         self.expected.iter().find_map(|expected| {
             testkit::missing_line(expected.iter().map(String::as_str), outputs.next().unwrap_or_default())

@@ -2,7 +2,7 @@
 //!
 //! A script in `stand_ins` replaces what a guide needs from the internet. It runs first, in the example's shell.
 
-mod example;
+pub(crate) mod example;
 
 use crate::cluster::{Cluster, binary};
 use example::Example;
@@ -19,7 +19,7 @@ const ALONE: [&str; 3] = ["https", "grpc", "encrypted-network"];
 /// The examples mostly wait for pods.
 const AT_ONCE: usize = 4;
 
-fn repository() -> PathBuf {
+pub(crate) fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().into()
 }
 
@@ -39,7 +39,7 @@ fn examples() -> Vec<(String, Example)> {
 }
 
 /// Runs an example in an empty directory, with a namespace of its own.
-fn run(cluster: &Cluster, name: &str, example: &Example) -> Result<(), String> {
+pub(crate) fn run(cluster: &Cluster, name: &str, example: &Example) -> Result<(), String> {
     let (started, dir) = (Instant::now(), tempfile::tempdir().unwrap());
     let path = |file: &str| dir.path().join(file);
     std::fs::create_dir(path("work")).unwrap();

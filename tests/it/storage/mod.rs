@@ -4,9 +4,13 @@ mod backups;
 mod csi;
 mod driver;
 mod interruptions;
+mod move_interruptions;
+mod moves;
 mod repositories;
+mod retirement;
 mod s3;
 mod sized;
+mod transfers;
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};

@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 
 pub(crate) const IMAGE: &str = "registry.local/postgresql:1";
 /// `fsGroup` leaves the data directory with more rights than PostgreSQL accepts.
-const SERVER: &str = "test -s $PGDATA/PG_VERSION || initdb -U app -A trust --no-locale --no-sync
+pub(crate) const SERVER: &str = "test -s $PGDATA/PG_VERSION || initdb -U app -A trust --no-locale --no-sync
     chmod 700 $PGDATA; rm -f $PGDATA/postmaster.pid
     echo 'host all all all trust' > $PGDATA/pg_hba.conf
     exec postgres -h '*' -k '' -c jit=off";
 
-fn with_postgresql(mut template: Value, bin: &str) -> Value {
+pub(crate) fn with_postgresql(mut template: Value, bin: &str) -> Value {
     let container = &mut template["spec"]["containers"][0];
     container["image"] = IMAGE.into();
     container["env"] =
@@ -37,6 +37,7 @@ pub(crate) fn load_image(cluster: &Cluster) -> String {
         format!("{bin}/psql"),
         format!("{lib}/lib/plpgsql.so"),
         format!("{lib}/lib/dict_snowball.so"),
+        format!("{lib}/lib/amcheck.so"),
         share,
         "/usr/share/zoneinfo/UTC".into(),
     ];

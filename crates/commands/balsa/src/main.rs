@@ -25,6 +25,7 @@ mod trust;
 mod user;
 mod verbs;
 mod version;
+mod volumes_and_nodes;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use master::{backup, recover, rejoin};
@@ -149,10 +150,14 @@ enum Command {
     /// Start the workloads that `balsa import --stopped` created.
     #[command(after_help = "Examples:\n  balsa start -n shop\n  balsa start --all-namespaces")]
     Start(import::start::Args),
-    /// Work with the contents of volumes.
-    #[command(after_help = "Examples:\n  balsa volume copy ./data claim:shop/data")]
+    /// Copy the contents of a volume, or move it to another node.
+    #[command(after_help = "Examples:\n  balsa volume copy ./data claim:shop/data\n  balsa volume move shop/data")]
     #[command(subcommand)]
-    Volume(volume_copy::Verb),
+    Volume(volumes_and_nodes::VolumeVerb),
+    /// Retire a host, with its volumes.
+    #[command(after_help = "Examples:\n  balsa node retire host-3")]
+    #[command(subcommand)]
+    Node(retire::Verb),
     /// Upgrade a running cluster from a package, one member at a time.
     ///
     /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
@@ -367,7 +372,8 @@ fn run() -> u8 {
         },
         Command::Import(args) => import::run(&args),
         Command::Start(args) => import::start::run(&args),
-        Command::Volume(verb) => volume_copy::run(verb),
+        Command::Volume(verb) => volumes_and_nodes::run_volume(verb),
+        Command::Node(verb) => retire::run(verb, &volumes_and_nodes::Cluster),
         Command::Upgrade(args) => {
             let save = |file, at| {
                 backup::run(backup::Verb::Save {

@@ -206,17 +206,10 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             tell(output, &format!("{name} is now a voter"), &done.warning)
         }
         Verb::Remove { name, discard_layers, at, output } => {
-            let done = change(
-                &at.access()?,
-                |members| !named(members, &name),
-                async |channel| {
-                    let request = pb::RemoveMemberRequest { name: name.clone() };
-                    ClusterClient::new(channel).remove_member(master::images::removal(request, discard_layers)).await
-                },
-            )?;
+            let warning = remove(&at.access()?, &name, discard_layers)?;
             let done_so =
                 format!("{name} was removed from the cluster; delete its data directory after its process exits");
-            tell(output, &done_so, &done.warning)
+            tell(output, &done_so, &warning)
         }
         Verb::Replace { old, new, force, discard_layers, at, output } => {
             let is_done = |members: &[pb::Member]| !named(members, &old) && named(members, &new);
@@ -237,6 +230,15 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             Ok(())
         }
     }
+}
+
+/// Returns the cluster's warning, if any.
+pub(crate) fn remove(access: &Access, name: &str, discards_layers: bool) -> Result<String> {
+    let ask = async |channel| {
+        let request = pb::RemoveMemberRequest { name: name.into() };
+        ClusterClient::new(channel).remove_member(master::images::removal(request, discards_layers)).await
+    };
+    Ok(change(access, |members| !named(members, name), ask)?.warning)
 }
 
 fn is_called(member: &pb::Member, name: &str) -> bool {

@@ -27,7 +27,7 @@ fn secret(access: &Access) -> Result<Value> {
     )?)
 }
 
-fn read(access: &Access) -> Result<Trust> {
+pub(crate) fn read(access: &Access) -> Result<Trust> {
     Ok(Trust::read(&secret(access)?))
 }
 

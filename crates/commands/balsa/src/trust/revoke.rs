@@ -44,6 +44,17 @@ fn delete_node(access: &Access, name: &str) -> Result<bool> {
     })
 }
 
+/// Revokes a worker so that it stops its pods when it next connects.
+pub(crate) fn retire_worker(access: &Access, name: &str) -> Result<()> {
+    super::update(access, |trust| {
+        pki::join_tokens::revoke_worker(trust, name, cli_support::now())?;
+        trust.mark_retired(name);
+        Ok(())
+    })?;
+    std::thread::sleep(CLOSING_TIME);
+    Ok(())
+}
+
 pub(crate) fn run(verb: Verb) -> Result<()> {
     let now = cli_support::now();
     match verb {

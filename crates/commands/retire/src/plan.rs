@@ -1,0 +1,268 @@
+//! The plan of a retirement: what happens to each part of the host, what would be lost, and what blocks it. Pure.
+
+use crate::api::Name;
+use crate::drain::must_leave;
+use crate::host::{Host, Role, is_ready};
+use anyhow::Result;
+use cli_support::progress::size;
+use objects::selector::Selector;
+use objects::views::{Object, PersistentVolume, PodDisruptionBudget};
+use objects::volumes::backup;
+use objects::{Timestamp, Value};
+use protos::observe::MovePlan;
+use std::collections::BTreeSet;
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    is_lost: bool,
+    volumes: Vec<String>,
+    /// With `--lost`: the claims that have a backup, and the others.
+    pub(crate) restorable: Vec<Name>,
+    pub(crate) without_backup: Vec<Name>,
+    notes: BTreeSet<String>,
+    /// They need `--force`.
+    pub(crate) losses: Vec<String>,
+    pub(crate) blockers: BTreeSet<String>,
+}
+
+fn capacity(volume: &Value) -> &str {
+    PersistentVolume::of(volume).spec().capacity().storage().as_str().unwrap_or_default()
+}
+
+/// How many of this many voters may fail.
+fn tolerated(n_voters: usize) -> usize {
+    n_voters.saturating_sub(1) / 2
+}
+
+fn has_controller(pod: &Value) -> bool {
+    Object::of(pod).metadata().owner_references().iter().any(|owner| owner.controller() == Some(true))
+}
+
+/// Whether a budget allows no eviction even when all its pods are healthy.
+fn never_allows(budget: PodDisruptionBudget, pod: &Value) -> bool {
+    let labels = Object::of(pod).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())).collect();
+    budget.namespace() == Object::of(pod).namespace()
+        && budget.status().expected_pods() <= budget.status().desired_healthy()
+        && Selector::from_object(&budget.spec().selector().tree()).is_some_and(|selector| selector.matches(&labels))
+}
+
+impl Plan {
+    pub(crate) fn of(
+        host: &Host,
+        is_lost: bool,
+        now: Timestamp,
+        predict: impl Fn(&Name) -> Result<MovePlan>,
+    ) -> Result<Plan> {
+        let mut plan = Plan { is_lost, ..Plan::default() };
+        plan.check_master(host);
+        plan.check_node(host);
+        for (claim, volume) in host.claims() {
+            let name = Name::of(claim);
+            let used = host.usage.get(&name).map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
+            let start = format!("{name} ({}{used})", capacity(volume));
+            if is_lost {
+                plan.add_restore(claim, start, now, &predict)?
+            } else {
+                plan.add_move(&name, start, predict(&name)?)
+            }
+        }
+        for volume in &host.volumes {
+            match &volume.role {
+                Role::Fixed => {
+                    let (name, capacity) = (Object::of(&volume.object).name(), capacity(&volume.object));
+                    plan.losses.push(format!(
+                        "the PersistentVolume {name} ({capacity}), which has no claim or no built-in class"
+                    ));
+                }
+                Role::Arriving(claim) if !is_lost => {
+                    plan.blockers.insert(format!(
+                        "{claim} is being moved to this node; run `balsa volume move {claim} --cancel`"
+                    ));
+                }
+                Role::Arriving(_) | Role::Claimed(_) | Role::Disposable => {}
+            }
+        }
+        plan.losses.extend(host.snapshots.iter().map(|name| format!("the snapshot {name}")));
+        let bare = host.pods.iter().filter(|pod| must_leave(pod) && !has_controller(pod));
+        plan.losses.extend(bare.map(|pod| format!("the pod {}, which has no controller", Name::of(pod))));
+        Ok(plan)
+    }
+
+    fn add_move(&mut self, claim: &Name, start: String, predicted: MovePlan) {
+        let outcome =
+            if predicted.blockers.is_empty() { format!("moves to {}", predicted.to) } else { "is blocked".into() };
+        self.volumes.push(format!("{start} {outcome}"));
+        self.blockers.extend(predicted.blockers.iter().map(|why| format!("{claim}: {why}")));
+        self.notes.extend(predicted.delays.iter().map(|why| format!("{claim} will wait, because {why}")));
+        self.notes.extend(predicted.warnings.iter().map(|what| format!("in namespace {}, {what}", claim.namespace)));
+    }
+
+    fn add_restore(
+        &mut self,
+        claim: &Value,
+        start: String,
+        now: Timestamp,
+        predict: impl Fn(&Name) -> Result<MovePlan>,
+    ) -> Result<()> {
+        let (name, status) = (Name::of(claim), backup::Status::of(claim));
+        if status.id.is_empty() || Object::of(claim).annotation(backup::SECRET).is_none() {
+            self.volumes.push(format!("{start}: backup: none; ALL DATA IS LOST"));
+            self.without_backup.push(name);
+            return Ok(());
+        }
+        let (age, predicted) = (objects::time::human(now.since_ms(Timestamp(status.succeeded_ms))), predict(&name)?);
+        let start = format!("{start}: backup: {age} old ({})", status.id);
+        if predicted.blockers.is_empty() {
+            self.volumes.push(format!("{start}; is restored on {}", predicted.to));
+            self.restorable.push(name);
+        } else {
+            // The host is lost anyway, and the other claims must not wait for this one.
+            self.volumes.push(format!("{start}; cannot be restored now: {}", predicted.blockers.join(". ")));
+        }
+        Ok(())
+    }
+
+    fn check_master(&mut self, host: &Host) {
+        let Some(master) = &host.master else { return };
+        if self.is_lost && master.reachable != Some(false) {
+            self.blockers.insert(format!("the master {} is running; switch the host off, or omit --lost", master.name));
+        }
+        if !master.voter {
+            return;
+        }
+        let others = Vec::from_iter(host.status.members.iter().filter(|member| member.voter && member.id != master.id));
+        let n_healthy =
+            others.iter().filter(|one| one.reachable != Some(false) && one.caught_up != Some(false)).count();
+        if others.is_empty() {
+            self.blockers.insert(format!("{} is the only master; join another first", master.name));
+        } else if n_healthy <= others.len() / 2 {
+            let n_others = others.len();
+            self.blockers.insert(format!(
+                "only {n_healthy} of the other {n_others} masters are healthy, which is no quorum; repair them first"
+            ));
+        } else if tolerated(others.len()) < tolerated(others.len() + 1) {
+            let (before, after, n_left) = (tolerated(others.len() + 1), tolerated(others.len()), others.len());
+            self.notes.insert(format!("the cluster will tolerate fewer failures: {after} of {n_left} masters, instead of {before}; join another master"));
+        }
+    }
+
+    fn check_node(&mut self, host: &Host) {
+        let (name, is_up) = (&host.name, host.node.as_ref().is_some_and(is_ready));
+        let leaving = Vec::from_iter(host.pods.iter().filter(|pod| must_leave(pod)));
+        if self.is_lost {
+            if is_up {
+                self.blockers.insert(format!("node {name} is ready; switch the host off, or omit --lost"));
+            }
+            return;
+        }
+        if !is_up && (!leaving.is_empty() || host.claims().next().is_some()) {
+            self.blockers.insert(format!("node {name} is not ready; start it, or pass --lost if it will not return"));
+        }
+        if !leaving.is_empty() && !host.has_other_node {
+            self.blockers.insert("no other node is ready for the pods; join another host first".into());
+        }
+        for budget in host.budgets.iter().map(PodDisruptionBudget::of) {
+            if let Some(pod) = leaving.iter().find(|pod| never_allows(budget, pod)) {
+                let (budget, pod) = (budget.name(), Name::of(pod));
+                self.blockers.insert(format!(
+                    "PodDisruptionBudget {budget} never allows the eviction of pod {pod}; relax the budget"
+                ));
+            }
+        }
+    }
+
+    pub(crate) fn lines(&self, host: &Host) -> Vec<String> {
+        let n_pods = host.pods.iter().filter(|pod| must_leave(pod)).count();
+        let mut lines = vec![format!("Plan for {}:", host.name)];
+        lines.extend(self.volumes.iter().map(|line| format!("  volume   {line}")));
+        if host.node.is_some() {
+            lines.push(format!("  pods     {n_pods} to be {}", if self.is_lost { "deleted" } else { "evicted" }));
+        }
+        lines.extend(host.master.iter().map(|master| format!("  master   {} is removed", master.name)));
+        lines.extend(host.node.iter().map(|_| format!("  worker   {} is revoked", host.name)));
+        lines.extend(self.notes.iter().map(|line| format!("  note     {line}")));
+        lines.extend(self.losses.iter().map(|line| format!("  loss     {line}")));
+        lines.extend(self.blockers.iter().map(|line| format!("  BLOCKER  {line}")));
+        if self.is_lost {
+            lines.push(
+                "Keep the host switched off. If it starts and reaches no master, it runs its old pods on its old data."
+                    .into(),
+            );
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::Volume;
+    use objects::json;
+    use protos::cluster::{Member, StatusResponse};
+
+    /// The host is the first of the masters, each of which is healthy or not.
+    fn host(masters: &[bool], is_ready: bool) -> Host {
+        let member = |(id, is_up): (u64, &bool)| Member {
+            id,
+            name: format!("m{id}"),
+            voter: true,
+            reachable: Some(*is_up),
+            ..Member::default()
+        };
+        let members = Vec::from_iter((0..).zip(masters).map(member));
+        let node =
+            json!({"status": {"conditions": [{"type": "Ready", "status": if is_ready { "True" } else { "Unknown" }}]}});
+        let (master, status) = (members.first().cloned(), StatusResponse { members, ..StatusResponse::default() });
+        Host { name: "a".into(), node: Some(node), master, status, has_other_node: true, ..Host::default() }
+    }
+
+    fn printed(host: &Host, is_lost: bool) -> String {
+        let predict = |_: &Name| Ok(MovePlan { to: "b".into(), ..MovePlan::default() });
+        Plan::of(host, is_lost, Timestamp(3 * 3_600_000), predict).unwrap().lines(host).join("\n")
+    }
+
+    #[test]
+    fn the_quorum_stays_and_a_smaller_margin_is_named() {
+        for (masters, is_lost, expected) in [
+            (&[true][..], false, "BLOCKER  m0 is the only master"),
+            (&[true, true, false], false, "BLOCKER  only 1 of the other 2"),
+            (&[true, true, true], false, "fewer failures: 0 of 2 masters, instead of 1"),
+            (&[false, true, true, true, false], true, "fewer failures: 1 of 4 masters, instead of 2"),
+            (&[true, true, true], true, "BLOCKER  the master m0 is running"),
+        ] {
+            let text = printed(&host(masters, masters[0]), is_lost);
+            assert!(text.contains(expected), "{text}");
+        }
+        let text = printed(&host(&[true; 4], true), false);
+        assert!(!text.contains("BLOCKER") && !text.contains("fewer"), "{text}");
+    }
+
+    #[test]
+    fn a_lost_host_lists_the_age_of_each_backup() {
+        let claimed = |name: &str, annotations: Value| Volume {
+            object: json!({"spec": {"capacity": {"storage": "1Gi"}}}),
+            role: Role::Claimed(json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}})),
+        };
+        let status = json!({"id": "0123abcd", "succeededMs": 3_600_000}).to_string();
+        let volumes =
+            vec![claimed("db", json!({backup::SECRET: "s", backup::STATUS: status})), claimed("cache", json!({}))];
+        let host = Host { volumes, ..host(&[], false) };
+        let text = printed(&host, true);
+        assert!(text.contains("n/db (1Gi): backup: 120m old (0123abcd); is restored on b"), "{text}");
+        assert!(text.contains("n/cache (1Gi): backup: none") && text.contains("Keep the host switched off"), "{text}");
+        assert!(printed(&host, false).contains("BLOCKER  node a is not ready"));
+    }
+
+    #[test]
+    fn a_budget_that_never_allows_an_eviction_blocks_and_a_bare_pod_is_a_loss() {
+        let pods = vec![json!({"metadata": {"namespace": "n", "name": "p", "labels": {"app": "p"}}})];
+        let with_budget = |desired: i64| {
+            let status = json!({"expectedPods": 2, "desiredHealthy": desired});
+            let budgets =
+                vec![json!({"metadata": {"namespace": "n", "name": "b"}, "spec": {"selector": {}}, "status": status})];
+            printed(&Host { pods: pods.clone(), budgets, ..host(&[], true) }, false)
+        };
+        assert!(with_budget(2).contains("BLOCKER  PodDisruptionBudget b never allows"));
+        assert!(!with_budget(1).contains("BLOCKER") && with_budget(1).contains("loss     the pod n/p"));
+    }
+}
