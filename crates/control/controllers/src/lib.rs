@@ -24,7 +24,9 @@ pub use wakes::{all_keys, keys_in, kinds_of, wakes, wakes_in};
 pub use workloads::autoscaler;
 pub use workloads::autoscaler::{AdapterRequest, adapter_request};
 
+use objects::kinds::claim_templates::requested_bytes;
 use objects::resources::sizes;
+use objects::views::PersistentVolumeClaim;
 use objects::{Key, KindId, Record, Timestamp, Value};
 use state::{Event, View};
 use std::net::SocketAddr;
@@ -96,9 +98,17 @@ impl Action {
         if is_resize { Some((record, object)) } else { None }
     }
 
-    /// The object that admission reviews and charges to quotas: one that it creates, or a pod that it resizes.
+    /// The claim whose storage request it raises: as it is stored, and with its new size.
+    fn grown(&self) -> Option<(&Record, &Value)> {
+        let Action::Update { record, object } = self else { return None };
+        let is_growth = record.key.kind == objects::registry::PERSISTENT_VOLUME_CLAIM
+            && requested_bytes(PersistentVolumeClaim::of(object)) > requested_bytes(record.view());
+        if is_growth { Some((record, object)) } else { None }
+    }
+
+    /// The object that admission reviews and charges to quotas: one that it creates, or a pod or claim that it resizes.
     pub fn charged(&self) -> Option<(KindId, &Value)> {
-        match self.resized() {
+        match self.resized().or_else(|| self.grown()) {
             Some((record, object)) => Some((record.key.kind, object)),
             None => self.created(),
         }
@@ -221,6 +231,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::storage::backups::CONTROLLER,
     workloads::dependencies::CONTROLLER,
     cluster::storage::attribute_classes::CONTROLLER,
+    workloads::stateful_set::growth::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

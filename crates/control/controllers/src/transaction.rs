@@ -2,6 +2,7 @@
 
 use crate::Action;
 use crate::workloads::auto_resize;
+use crate::workloads::stateful_set::growth;
 use api::{Responses, Stop};
 use objects::views::Object;
 use objects::{Event, Key, Timestamp, registry};
@@ -17,6 +18,9 @@ pub fn transaction(
     let (mut txn, is_charged) = (Txn::default(), action.charged().is_some());
     if let Some((old, resized)) = action.resized() {
         api::review_resize(resized, &old.value(), view, responses)?;
+    }
+    if let Some((old, grown)) = action.grown() {
+        api::review_growth(grown, &old.value(), view, responses)?;
     }
     add(action, view, context, responses, &mut txn)?;
     if is_charged {
@@ -62,6 +66,9 @@ fn add(
 
 /// The event that reports why admission rejected an action.
 pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+    if let Some((claim, _)) = action.grown() {
+        return Some(crate::event(view, claim, growth::COMPONENT, Event::warning(growth::FAILED, why), now));
+    }
     match action.resized() {
         Some((pod, _)) => {
             Some(crate::event(view, pod, auto_resize::COMPONENT, Event::warning(auto_resize::FAILED, why), now))

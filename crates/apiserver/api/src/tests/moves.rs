@@ -124,3 +124,23 @@ fn neither_a_template_nor_a_new_claim_can_request_a_move() {
         assert!(status.code == 422 && status.message.contains("annotations[balsa.dev/move-"), "{status}");
     }
 }
+
+#[test]
+fn a_claim_template_can_only_grow_and_only_if_its_class_allows_it() {
+    let mut cluster = Cluster::new();
+    let metadata = json!({"name": "c", "annotations": {objects::storage::DEFAULT_CLASS: "true"}});
+    cluster.object(&request(Verb::Create, "storageclasses", "", json!({"metadata": metadata, "provisioner": "p"})));
+    cluster.object(&request(Verb::Create, "statefulsets", "", stateful_set(json!({"name": "data"}))));
+    let change = |cluster: &mut Cluster, name: &str, size: &str| {
+        let templates = json!([{"metadata": {"name": name}, "spec": claim_spec(size)}]);
+        let changed = cluster.run(&patch("statefulsets", "s", json!({"spec": {"volumeClaimTemplates": templates}})));
+        changed.err().map(|status| status.message).unwrap_or_default()
+    };
+    assert!(change(&mut cluster, "data", "3Gi").contains("allowVolumeExpansion in the StorageClass c"));
+    cluster.object(&patch("storageclasses", "c", json!({"allowVolumeExpansion": true})));
+    assert!(change(&mut cluster, "data", "1Gi").contains("cannot shrink"));
+    assert!(change(&mut cluster, "other", "3Gi").contains("field is immutable"));
+    assert_eq!([change(&mut cluster, "data", "2048Mi"), change(&mut cluster, "data", "3Gi")], ["", ""]);
+    let set = cluster.object(&request(Verb::Get, "statefulsets", "s", Value::Null));
+    assert_eq!(set.annotation(objects::kinds::claim_templates::GROWN), Some("data"));
+}

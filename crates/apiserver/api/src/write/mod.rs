@@ -18,7 +18,7 @@ pub use claims::with_claims;
 pub use controller::{change, creation, reviewed_creation};
 pub(crate) use delete::deleted_status;
 pub use delete::deletion;
-pub use resize::review_resize;
+pub use resize::{review_growth, review_resize};
 
 use crate::outcome::Step;
 use crate::{Context, Patch, Request, Stop, Verb};

@@ -1,10 +1,11 @@
-//! Submits a controller's resize of a pod to the webhooks and policies.
+//! Submits a controller's resize of a pod or a claim to admission.
 
 use super::controller::controller_request;
 use crate::hooks::{Attempt, Operation};
 use crate::{Request, Responses, Stop, Verb};
+use objects::kinds::claim_templates::requested_bytes;
 use objects::resources::sizes;
-use objects::views::Pod;
+use objects::views::{PersistentVolumeClaim, Pod};
 use objects::{Status, Value, registry};
 use state::View;
 
@@ -31,4 +32,23 @@ pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Resp
     Pod::edit(&mut as_new).spec().node_name().remove();
     Pod::edit(&mut as_new).spec().ephemeral_containers().remove();
     Attempt::creation(&creation, view).validate(&as_new, &mut Vec::new())
+}
+
+/// The growth of a claim must be allowed by its class, the limit ranges, and the webhooks and policies.
+pub fn review_growth(grown: &Value, old: &Value, view: &View, responses: &Responses) -> Result<(), Stop> {
+    let kind = registry::must(registry::PERSISTENT_VOLUME_CLAIM);
+    (kind.strategy.admit)(&mut grown.clone(), Some(old), view, &mut stdx::Rng::new(0))?;
+    crate::admission::check_limit_ranges(kind, grown, Some(old), view)?;
+    if !crate::hooks::may_apply(view, kind) {
+        return Ok(());
+    }
+    let update = controller_request(Verb::Update, kind, grown, responses);
+    let attempt = Attempt { request: &update, view, operation: Operation::Update, old };
+    let mut mutated = grown.clone();
+    attempt.mutate(&mut mutated, &mut Vec::new())?;
+    if requested_bytes(PersistentVolumeClaim::of(&mutated)) != requested_bytes(PersistentVolumeClaim::of(grown)) {
+        let why = "a mutating policy or webhook changes the new size";
+        return Err(Status::forbidden(kind, &update.name, why).into());
+    }
+    attempt.validate(grown, &mut Vec::new())
 }

@@ -5,6 +5,7 @@ pub mod api_service;
 pub mod autoscaler;
 pub mod autoscaler_v1;
 pub mod claim;
+pub mod claim_templates;
 mod container;
 pub mod controller_revision;
 pub mod core;

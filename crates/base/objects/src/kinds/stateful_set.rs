@@ -4,9 +4,9 @@
 
 use super::net::each;
 use super::workload::{self, number};
-use super::{age, volume_claim};
+use super::{age, claim_templates, volume_claim};
 use crate::registry::{self, BASE, Kind, TEXT, column, wide};
-use crate::strategy::Tier;
+use crate::strategy::{Strategy, Tier};
 use crate::validate::{self, NameRule};
 use crate::views::{Object, PodManagementPolicy, PodTemplateSpec, StatefulSet, UpdateStrategy};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema};
@@ -41,6 +41,10 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     template: "spec.template",
     tier: Tier::Application,
+    strategy: Strategy {
+        admit: |set, old, objects, _| claim_templates::admit(set, old.map(StatefulSet::of), objects),
+        ..Strategy::DEFAULT
+    },
     since: 2,
     ..BASE
 };
@@ -133,7 +137,8 @@ fn validate(set: &Value, errors: &mut FieldErrors) {
 }
 
 fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    for path in ["spec.selector", "spec.serviceName", "spec.podManagementPolicy", "spec.volumeClaimTemplates"] {
+    claim_templates::validate_update(StatefulSet::of(new), StatefulSet::of(old), errors);
+    for path in ["spec.selector", "spec.serviceName", "spec.podManagementPolicy"] {
         if crate::meaning::meaning(new.at(path)) != crate::meaning::meaning(old.at(path)) {
             errors.forbidden(
                 path,

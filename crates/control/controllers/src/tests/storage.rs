@@ -253,3 +253,28 @@ fn a_held_volume_is_neither_backed_up_nor_grown_nor_reclaimed() {
     cluster.patch(&volume, json!({"metadata": {"annotations": {moves::MOVING: null}}}));
     assert_eq!(cluster.get(&volume).unwrap().label(JOB), Some("delete"));
 }
+
+#[test]
+fn a_grown_template_expands_the_claims_of_the_replicas_within_their_quota() {
+    let mut cluster = with_sized_node();
+    let claims = ["data-w-0", "data-w-1", "data-w-2"].map(|name| sized_claim(&mut cluster, name, json!({}), false).0);
+    let sizes =
+        |cluster: &Cluster| claims.each_ref().map(|claim| cluster.field(claim, "spec.resources.requests.storage"));
+    let spec = json!({"storageClassName": "sized", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
+    let templates = json!([{"metadata": {"name": "data"}, "spec": spec}]);
+    let set =
+        cluster.workload(registry::STATEFUL_SET, json!({"spec": {"replicas": 2, "volumeClaimTemplates": templates}}));
+    assert_eq!(sizes(&cluster), ["1Gi"; 3], "a set that was created over smaller claims leaves them");
+
+    let quota =
+        cluster.add(registry::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"requests.storage": "4Gi"}}}), json!({}));
+    let annotations = json!({objects::kinds::claim_templates::GROWN: "data"});
+    cluster.change(&set, |set| {
+        set["metadata"]["annotations"] = annotations;
+        set["spec"]["revisionHistoryLimit"] = 3.into();
+    });
+    assert_eq!(sizes(cluster.settle()), ["2Gi", "1Gi", "1Gi"]);
+    assert!(cluster.reasons().contains("VolumeResizeFailed"), "{}", cluster.reasons());
+    cluster.patch(&quota, json!({"spec": {"hard": {"requests.storage": "9Gi"}}}));
+    assert_eq!(sizes(&cluster), ["2Gi", "2Gi", "1Gi"]);
+}

@@ -6,6 +6,7 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/statefulset.
 
 mod claims;
+pub(crate) mod growth;
 
 use crate::workloads::burst;
 use crate::workloads::claim::claim;
@@ -35,11 +36,15 @@ pub(crate) const CONTROLLER: Definition = Definition {
 
 const COMPONENT: &str = "statefulset-controller";
 
-/// The name of a claim is `TEMPLATE-SET-ORDINAL`, and both names can contain dashes.
 fn sets_of_claim(event: &Event, view: &View) -> Vec<Key> {
-    let stem = event.key.name.rsplit_once('-').map_or("", |(stem, _)| stem);
+    sets_of_claim_name(&event.key, view)
+}
+
+/// The name of a claim is `TEMPLATE-SET-ORDINAL`, and both names can contain dashes.
+fn sets_of_claim_name(claim: &Key, view: &View) -> Vec<Key> {
+    let stem = claim.name.rsplit_once('-').map_or("", |(stem, _)| stem);
     let keys =
-        stem.match_indices('-').map(|(at, _)| Key::new(registry::STATEFUL_SET, &event.key.namespace, &stem[at + 1..]));
+        stem.match_indices('-').map(|(at, _)| Key::new(registry::STATEFUL_SET, &claim.namespace, &stem[at + 1..]));
     keys.filter(|key| view.get(key).is_some()).collect()
 }
 
