@@ -234,6 +234,21 @@ fn with_sized_node() -> Cluster {
 }
 
 #[test]
+fn a_deleted_claim_stays_until_its_clone_has_the_data() {
+    let mut cluster = with_sized_node();
+    let (source, _) = sized_claim(&mut cluster, "source", json!({}), false);
+    let (_, copy) = sized_claim(
+        &mut cluster,
+        "clone",
+        json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "source"}}),
+        true,
+    );
+    cluster.delete(&source, "Background");
+    assert_eq!(cluster.settle().field(&source, "status.phase"), "Bound");
+    assert_eq!(cluster.patch(&copy, json!({"metadata": {"labels": null}})).get(&source), None);
+}
+
+#[test]
 fn a_held_volume_is_neither_backed_up_nor_grown_nor_reclaimed() {
     use objects::volumes::{JOB, backup, moves};
     let mut cluster = with_sized_node();

@@ -8,7 +8,7 @@ use crate::wakes::versions;
 use crate::workloads::workload::{is_finished, set_annotation, without_finalizer};
 use crate::{Context, Definition, Plan};
 use objects::storage::{
-    self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
+    self, CLAIM_PROTECTION, Claim, Class, DataSource, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
 };
 use objects::views::{ClaimPhase, PersistentVolume, PersistentVolumeClaim, Pod};
 use objects::volumes::{self, SIZED_DRIVER};
@@ -22,6 +22,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     watches: &[
         (registry::POD, claims_of_pod),
         (registry::PERSISTENT_VOLUME, claims_of_volume),
+        (registry::PERSISTENT_VOLUME_CLAIM, source_of_clone),
         (registry::STORAGE_CLASS, |_, view| unbound(view)),
     ],
     since: 2,
@@ -36,6 +37,15 @@ const RETRY_MS: i64 = 5_000;
 fn claims_of_pod(event: &Event, _: &View) -> Vec<Key> {
     let pod = versions(event).last().filter(|pod| storage::may_have_claims(pod));
     pod.into_iter().flat_map(|pod| storage::claims_of(pod.view())).map(|used| used.claim).collect()
+}
+
+/// A deleted claim stays until its clones have their data.
+fn source_of_clone(event: &Event, _: &View) -> Vec<Key> {
+    let source = |claim: &Arc<Record>| match Claim::of(claim).source {
+        Some(DataSource::Claim(name)) => Some(Key::new(claim.key.kind, &claim.key.namespace, &name)),
+        _ => None,
+    };
+    event.old.iter().filter(|claim| claim.header.phase.as_deref() != Some("Bound")).filter_map(source).collect()
 }
 
 fn unbound(view: &View) -> Vec<Key> {
@@ -71,7 +81,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     let (claim, mut object) = (Claim::of(record), record.value());
     if claim.is_deleting {
-        if users(key, view).next().is_none() {
+        if users(key, view).next().is_none() && api::move_plan::unfinished_clones(key, view).next().is_none() {
             plan.put(key.kind, Some(record), without_finalizer(object, CLAIM_PROTECTION));
             return plan;
         }
