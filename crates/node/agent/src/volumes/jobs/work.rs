@@ -258,7 +258,8 @@ impl Attempt {
                 _ => bail!("the master's response is invalid"),
             },
         };
-        self.turn = Some(self.cancel.unless_cancelled(turns::take(&namespace)).await?);
+        let job_bytes = turns::memory_bytes(self.state.options.node.memory_for_pods());
+        self.turn = Some(self.cancel.unless_cancelled(turns::take(&namespace, job_bytes)).await?);
         Ok(())
     }
 
