@@ -21,6 +21,7 @@ mod idle;
 mod images;
 mod kills;
 mod lint;
+mod moves;
 mod network;
 mod older_versions;
 mod package;
@@ -89,6 +90,9 @@ cargo xtask bench images    pushes and pulls, compared with docker-registry, and
                             the time from a changed file to its page (2 min)
 cargo xtask bench storage   writes to a `sized` volume, compared with a plain
                             directory (as root); fails when a target is missed
+cargo xtask bench move      the pause of a PostgreSQL database of 1 GiB that
+                            moves, and the rate of its copy, compared with plain
+                            rsync (as root); fails when a target is missed
 cargo xtask bench controllers [--no-kubernetes]
                             time from creating 500 Deployments until all pods
                             exist, compared with kube-controller-manager; fails
@@ -161,6 +165,7 @@ fn main() -> Result<()> {
         ["bench", "network", flags @ ..] => network::bench(flags),
         ["bench", "images"] => images::bench(),
         ["bench", "storage"] => storage::bench(),
+        ["bench", "move"] => moves::bench(),
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
