@@ -32,6 +32,7 @@ fn predict(asked: &pb::PlanMoveRequest, view: &View, now: Timestamp) -> Result<p
             claims: &claims,
             abandoned: &plan.abandoned,
             pods: &pods,
+            followers: &plan.followers(view),
             from: &from,
             to: request.named_target(),
             capability: moves::CAPABILITY,

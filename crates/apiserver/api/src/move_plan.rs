@@ -284,6 +284,17 @@ impl<'a> Plan<'a> {
         remaining.map(|pod| pod.key.clone()).collect()
     }
 
+    /// The pods whose selector for the host name changes with the node of their volumes.
+    pub fn followers(&self, view: &View) -> Vec<Key> {
+        let follows = |pod: &&&Arc<Record>| {
+            let owner = pod.header.controller().filter(|owner| owner.kind == "ReplicaSet");
+            let set =
+                owner.and_then(|owner| view.get(&Key::new(registry::REPLICA_SET, &pod.key.namespace, &owner.name)));
+            set.is_some_and(|set| volumes::moves::follows_volumes(set.view()))
+        };
+        self.pods.iter().filter(follows).map(|pod| pod.key.clone()).collect()
+    }
+
     pub fn claims(&self) -> Vec<Key> {
         self.members.iter().map(|member| member.claim.key.clone()).collect()
     }

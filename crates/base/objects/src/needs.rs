@@ -155,6 +155,12 @@ impl NodeChoice {
         NodeChoice { selector: selector.collect(), terms: required.is_object().then(terms) }
     }
 
+    /// The same without the `nodeSelector`'s entry for a label.
+    pub fn without_selector(&self, label: &str) -> NodeChoice {
+        let is_other = |requirement: &&Requirement| !matches!(requirement, Requirement::In(key, _) if *key == label);
+        NodeChoice { selector: self.selector.iter().filter(is_other).cloned().collect(), terms: self.terms.clone() }
+    }
+
     pub fn allows_all(&self) -> bool {
         self.selector.is_empty() && self.terms.is_none()
     }

@@ -6,6 +6,7 @@ use inventory::Inventory;
 use inventory::pods;
 use objects::storage::SELECTED_NODE;
 use objects::views::{Deployment, Node, Pod, PodSpec, Workload};
+use objects::volumes::moves::FOLLOWS;
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -108,6 +109,7 @@ pub(crate) fn place(services: &mut [Translated], namespace: &str, cluster: &Inve
         let common = present.first().cloned().or_else(|| new_node(&group, cluster, options));
         let names = BTreeSet::from_iter(group.services.iter().map(|service| service.parts.name.clone()));
         let keeps_affinity = options.node.is_none() && present.len() < 2 && keeps_affinity(&group, namespace, cluster);
+        let can_move = !group.data.contains(&Data::Host);
         for service in group.services {
             let node = present_nodes(service, namespace, cluster).pop_first().or(common.clone());
             let Translated { workload, parts, .. } = service;
@@ -124,13 +126,16 @@ pub(crate) fn place(services: &mut [Translated], namespace: &str, cluster: &Inve
                 let nodes = Vec::from_iter(present.iter().cloned()).join(" and ");
                 parts
                     .unsupported
-                    .push(format!("it shares data that is on {nodes}; move it to one node with `balsa volume copy`"));
+                    .push(format!("it shares data that is on {nodes}; move it to one node with `balsa volume move`"));
             } else if options.node.as_ref().is_some_and(|wanted| *wanted != node) {
                 parts.unsupported.push(format!("--node does not move it away from its data on {node}"));
             }
             parts.notes.push(format!("it runs only on the node {node}, with its data"));
             let host_name = cluster.get("Node", "", &node).and_then(|node| node.label(HOSTNAME)).unwrap_or(&node);
             Deployment::edit(workload).spec().template().spec().node_selector().insert(HOSTNAME, host_name);
+            if can_move && Deployment::of(workload).kind() == "Deployment" {
+                Deployment::edit(workload).metadata().annotations().insert(FOLLOWS, "true");
+            }
         }
     }
 }

@@ -232,6 +232,7 @@ const CONTROLLERS: &[Definition] = &[
     workloads::dependencies::CONTROLLER,
     cluster::storage::attribute_classes::CONTROLLER,
     workloads::stateful_set::growth::CONTROLLER,
+    workloads::followers::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

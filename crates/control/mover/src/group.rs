@@ -177,7 +177,7 @@ impl<'a> Group<'a> {
                 continue;
             }
             let Some(plan) = Plan::of(claim, &request, context.view, context.now) else { continue };
-            let (claims, pods) = (plan.claims(), plan.remaining_pods());
+            let (claims, pods, followers) = (plan.claims(), plan.remaining_pods(), &plan.followers(context.view));
             if let Some(new) = claims.iter().find(|claim| !self.has(claim)) {
                 return Some(format!("a pod now also uses claim {}; cancel the move, and request it again", new.name));
             }
@@ -185,8 +185,15 @@ impl<'a> Group<'a> {
                 return Some(why);
             }
             let (from, to) = (first.from.as_str(), Some(first.to.as_str()));
-            let relocation =
-                Relocation { claims: &claims, pods: &pods, from, to, is_reserved: true, ..Relocation::default() };
+            let relocation = Relocation {
+                claims: &claims,
+                pods: &pods,
+                followers,
+                from,
+                to,
+                is_reserved: true,
+                ..Relocation::default()
+            };
             if let Err(why) = context.place(relocation) {
                 return Some(why);
             }

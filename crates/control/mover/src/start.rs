@@ -122,6 +122,7 @@ fn try_start(claim: &Arc<Record>, request: &Request, context: &mut Context) -> T
         claims: &claims,
         abandoned: &plan.abandoned,
         pods: &pods,
+        followers: &plan.followers(view),
         from: plan.from,
         to: request.named_target(),
         ..Relocation::default()

@@ -372,3 +372,18 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
     );
     assert_ne!(cluster.place("data").0, "a");
 }
+
+#[test]
+fn a_selector_for_the_old_host_blocks_the_move_unless_it_follows_the_volumes() {
+    use objects::volumes::moves::{FOLLOWS, HOSTNAME};
+    for (follows, expected) in [("false", Stage::Failed), ("true", Stage::Copying)] {
+        let mut cluster = Cluster::new();
+        cluster.claim("data", LOCAL_DRIVER, "a");
+        cluster.put(registry::REPLICA_SET, "s", json!({"metadata": {"annotations": {FOLLOWS: follows}}}));
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "s", "uid": "s", "controller": true});
+        let spec = json!({"nodeSelector": {HOSTNAME: "a", "fast": "true"}});
+        cluster.pod("p", &["data"], json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}));
+        let status = cluster.annotate("data", FROM, Some("a")).status("data");
+        assert_eq!((status.phase, status.to == "c"), (expected, follows == "true"), "{status:?}");
+    }
+}

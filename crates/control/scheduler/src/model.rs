@@ -373,6 +373,12 @@ impl Model {
         }
     }
 
+    /// Exchanges what is known of a pod, and leaves it without a node. Returns what was known.
+    pub(crate) fn exchange(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
+        self.relocate(&pod.key, None);
+        Some(std::mem::replace(&mut self.pods.get_mut(&pod.key)?.pod, pod))
+    }
+
     pub(crate) fn stand(&mut self, key: &Key, slot: Option<Slot>, standing: Standing) {
         self.relocate(key, slot);
         self.pods.entry(key.clone()).and_modify(|entry| entry.standing = standing);

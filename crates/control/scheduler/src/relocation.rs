@@ -1,10 +1,13 @@
 //! Chooses the node to which some volumes move. Every pod of their claims must pass the filters there, together.
 
 use crate::columns::Slot;
+use crate::pod::PodInfo;
 use crate::{Case, Model, NodeInfo, filter};
 use objects::Key;
+use objects::volumes::moves::HOSTNAME;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Each check of a node counts the affinities of all pods again.
 const CHECKS_MAX: usize = 32;
@@ -20,6 +23,8 @@ pub struct Relocation<'a> {
     /// Other claims of the pods that will not be on the old node.
     pub abandoned: &'a [Key],
     pub pods: &'a [Key],
+    /// The pods whose replacements will select the new node's host name instead of the old one.
+    pub followers: &'a [Key],
     pub from: &'a str,
     /// The only node to consider.
     pub to: Option<&'a str>,
@@ -50,7 +55,12 @@ impl Model {
                 self.relocate(key, Some(slot));
             }
         }
+        let followers = pods.iter().filter(|key| relocation.followers.contains(key));
+        let pinned = Vec::from_iter(followers.filter_map(|key| self.unpin(key)));
         let chosen = self.choose(Relocation { pods: &pods, ..relocation });
+        for pod in pinned {
+            self.exchange(pod);
+        }
         for (key, home) in homes {
             let slot = home.map(|name| self.columns.slot(&name));
             self.relocate(&key, slot);
@@ -58,6 +68,14 @@ impl Model {
         self.storage.ignored.clear();
         self.news = news;
         chosen
+    }
+
+    /// Returns the pod as it was.
+    fn unpin(&mut self, key: &Key) -> Option<Arc<PodInfo>> {
+        let mut pod = PodInfo::clone(&*self.pod(key)?);
+        let demand = &mut Arc::make_mut(&mut pod.template).demand;
+        demand.node_choice = demand.node_choice.without_selector(HOSTNAME);
+        self.exchange(Arc::new(pod))
     }
 
     /// A slot without a node is freed with its last pod.

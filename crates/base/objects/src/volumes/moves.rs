@@ -10,6 +10,10 @@ pub const FROM: &str = "balsa.dev/move-from";
 pub const RESTORE: &str = "balsa.dev/restore-lost";
 pub const REQUESTS: [&str; 3] = [TO, FROM, RESTORE];
 
+/// On a Deployment, with the value `true`: its `nodeSelector` for the host name follows its volumes to another node.
+pub const FOLLOWS: &str = "balsa.dev/follows-volumes";
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
+
 /// On the PersistentVolume of a claim, from the start of a move until its end: `COPYING` or `HELD`.
 pub const MOVING: &str = "balsa.dev/moving";
 pub const COPYING: &str = "copying";
@@ -22,4 +26,9 @@ pub fn is_moving(volume: Object) -> bool {
 
 pub fn is_held(volume: Object) -> bool {
     volume.annotation(MOVING).is_some_and(|value| value != COPYING)
+}
+
+/// Also of a ReplicaSet, which has the annotations of its Deployment.
+pub fn follows_volumes(workload: Object) -> bool {
+    workload.annotation(FOLLOWS) == Some("true")
 }

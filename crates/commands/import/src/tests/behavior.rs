@@ -42,6 +42,17 @@ fn services_that_share_data_have_one_node_and_others_are_free() {
 }
 
 #[test]
+fn only_a_deployment_that_shares_nothing_but_claims_follows_them() {
+    let services = "a: volumes: ['x:/x'], restart: always\n job: volumes: ['x:/x']
+        host: volumes: ['/srv:/srv', 'y:/y'], restart: always\n alone: volumes: ['z:/z'], restart: always";
+    let imported = import(services, &[]);
+    let follows = |name: &str| {
+        earlier_workload(&imported, "shop", name).unwrap().annotation(objects::volumes::moves::FOLLOWS).is_some()
+    };
+    assert_eq!(["a", "job", "host", "alone"].map(follows), [true, false, false, false]);
+}
+
+#[test]
 fn different_volumes_have_different_claims_and_keep_them() {
     let both = "a: volumes: ['x_y:/1']\n b: volumes: ['x-y:/1']";
     let first = import("a: volumes: ['x_y:/1']", &[]);

@@ -293,3 +293,25 @@ fn a_grown_template_expands_the_claims_of_the_replicas_within_their_quota() {
     cluster.patch(&quota, json!({"spec": {"hard": {"requests.storage": "9Gi"}}}));
     assert_eq!(sizes(&cluster), ["2Gi", "2Gi", "1Gi"]);
 }
+
+#[test]
+fn only_a_deployment_that_asks_for_it_selects_the_new_host_of_its_volumes() {
+    use objects::volumes::moves::{FOLLOWS, HOSTNAME};
+    let mut cluster = with_sized_node();
+    let (claim, volume) = sized_claim(&mut cluster, "data", json!({}), false);
+    let node = cluster.node("b");
+    cluster.patch(&node, json!({"metadata": {"labels": {HOSTNAME: "host-b"}}}));
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec = json!({"replicas": 0, "template": {"spec": {"volumes": volumes, "nodeSelector": {HOSTNAME: "a"}}}});
+    let deployment = cluster.workload(registry::DEPLOYMENT, json!({"spec": spec}));
+    let host = |cluster: &Cluster| cluster.field(&deployment, "spec.template.spec.nodeSelector")[HOSTNAME].take();
+    for (follows, expected) in [("false", "a"), ("true", "host-b")] {
+        for (node, annotations) in [("a", json!({FOLLOWS: follows})), ("b", json!({}))] {
+            for key in [&volume, &claim] {
+                cluster.change(key, |object| object["metadata"]["annotations"][SELECTED_NODE] = node.into());
+            }
+            cluster.patch(&deployment, json!({"metadata": {"annotations": annotations}}));
+        }
+        assert_eq!(host(&cluster), expected);
+    }
+}

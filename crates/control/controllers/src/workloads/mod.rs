@@ -9,6 +9,7 @@ pub(crate) mod daemon_set;
 pub(crate) mod dependencies;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
+pub(crate) mod followers;
 pub(crate) mod history;
 pub(crate) mod job;
 pub(crate) mod replicaset;
