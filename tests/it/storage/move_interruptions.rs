@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, mark, processes};
 use moves::Stage;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -110,15 +111,13 @@ impl Bench<'_> {
         self.cluster.object("pvc", claim)["spec"]["volumeName"].as_str().unwrap().into()
     }
 
-    /// Fails if containers run on both workers at once.
-    fn watch(&self, handle: &str, is_over: &AtomicBool) {
-        let cgroup = |pid: &String| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-            text.lines().find_map(|line| Some(line.split_once("/balsa")?.1.split('/').next()?.to_string()))
-        };
+    /// Fails if containers run on both workers at once. Returns the disks on which it has seen one.
+    fn watch(&self, handle: &str, is_over: &AtomicBool) -> BTreeSet<u64> {
+        // Each worker has its own disk.
+        let disk = |pid: &String| Some(std::fs::metadata(format!("/proc/{pid}/root/local")).ok()?.dev());
         let mut seen = BTreeSet::new();
         while !is_over.load(Ordering::Relaxed) {
-            let workers = BTreeSet::from_iter(processes(&[&format!("writer-{}", mark())]).iter().filter_map(cgroup));
+            let workers = BTreeSet::from_iter(processes(&[&format!("writer-{}", mark())]).iter().filter_map(disk));
             assert!(workers.len() < 2, "there are two writers");
             seen.extend(workers);
             for disk in &self.disks {
@@ -127,10 +126,7 @@ impl Bench<'_> {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        assert!(
-            seen.len() == 2 || std::env::var_os("BALSA_INTERRUPTIONS").is_some(),
-            "the watch tells the workers apart: {seen:?}"
-        );
+        seen
     }
 
     /// Waits until the pod writes again, and checks that no synced line is missing.
@@ -286,12 +282,14 @@ fn a_sample_of_interrupted_moves_passes() {
     assert!((1..=cases.len()).contains(&n_cases), "BALSA_INTERRUPTIONS must select 1 to {} cases", cases.len());
     let (handle, is_over) = (bench.handle("local"), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        scope.spawn(|| bench.watch(&handle, &is_over));
+        let watch = scope.spawn(|| bench.watch(&handle, &is_over));
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             (0..n_cases).for_each(|_| bench.run(cases.swap_remove(rng.below(cases.len() as u64) as usize), &mut rng));
         }));
         is_over.store(true, Ordering::Relaxed);
         ran.unwrap();
+        let has_moved = cluster.json(&["get", "pv"])["items"].as_array().unwrap().len() > CLAIMS.len();
+        assert!(watch.join().unwrap().len() == 2 || !has_moved, "the watch tells the workers apart");
     });
     cluster.remove(&["statefulset,pvc", "--all"]);
     cluster
