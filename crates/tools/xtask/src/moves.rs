@@ -194,9 +194,8 @@ impl Database<'_> {
 }
 
 pub(crate) fn bench() -> Result<()> {
-    let setup = setup::prepare(Purpose::Test)?;
     if std::env::var_os("BALSA_BINARY").is_none() {
-        build_binaries(&setup, &["balsa"])?;
+        build_binaries(&setup::prepare(Purpose::Test)?, &["balsa"])?;
     }
     let rounds = Dev::temporary_with("move", &["--workers", "2"], |dev| {
         let database = Database::start(dev)?;
