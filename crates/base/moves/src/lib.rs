@@ -20,3 +20,5 @@ pub const CAPABILITY: &str = "volume-moves";
 pub const LOST: &str = "balsa.dev/lost";
 /// How long the old copy of a volume stays.
 pub const KEPT_MS: i64 = 24 * 3_600_000;
+/// On a Node that `balsa node retire` has cordoned. The pods of the volumes that are still there may start on it.
+pub const RETIRING: &str = "balsa.dev/retiring";

@@ -6,12 +6,12 @@ use cli_support::connection;
 use cli_support::discovery::Resource;
 use client::Access;
 use moves::{Move, Phase};
-use objects::Value;
 use objects::kinds::node::internal_addresses;
 use objects::needs::NodeTerm;
 use objects::storage::{SELECTED_NODE, is_node_local};
 use objects::views::{Node, Object, PersistentVolume, ReclaimPolicy, VolumePhase, VolumeSnapshotContent};
 use objects::volumes::{JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, is_built_in};
+use objects::{Timestamp, Value};
 use protos::cluster as pb;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,13 +23,15 @@ pub(crate) struct Host {
     pub(crate) node: Option<Value>,
     pub(crate) master: Option<pb::Member>,
     pub(crate) status: pb::StatusResponse,
-    /// Whether another node is ready and not cordoned.
-    pub(crate) has_other_node: bool,
+    /// Those that are ready and not cordoned.
+    pub(crate) other_nodes: Vec<Value>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) pods: Vec<Value>,
     pub(crate) budgets: Vec<Value>,
     pub(crate) snapshots: Vec<Name>,
-    /// The bytes that the mounted claims use.
+    /// By claim, what its last move has left on another node.
+    pub(crate) old_copies: BTreeMap<Name, String>,
+    /// The bytes that are used in the file system of each mounted claim.
     pub(crate) usage: BTreeMap<Name, u64>,
 }
 
@@ -60,10 +62,13 @@ fn is_same_host(node: &Value, master: &pb::Member) -> bool {
         || address.is_ok_and(|address| !address.is_loopback() && internal_addresses(node).contains(&address))
 }
 
+pub(crate) fn labels(object: &Value) -> objects::selector::Labels {
+    Object::of(object).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())).collect()
+}
+
 fn allows(volume: &Value, node: &Value) -> bool {
-    let labels = Object::of(node).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())).collect();
     let terms = PersistentVolume::of(volume).spec().node_affinity().required().node_selector_terms();
-    terms.iter().any(|term| NodeTerm::of(&term.tree()).matches(Object::of(node).name(), &labels))
+    terms.iter().any(|term| NodeTerm::of(&term.tree()).matches(Object::of(node).name(), &labels(node)))
 }
 
 fn role(api: &Api, volume: &Value) -> Result<Role> {
@@ -110,6 +115,16 @@ pub(crate) fn volumes(api: &Api, name: &str) -> Result<Vec<Volume>> {
         }
     }
     Ok(found)
+}
+
+fn old_copies(volumes: &[Value], node: &str) -> BTreeMap<Name, String> {
+    let describe = |volume: &Value| {
+        let moving = Move::of(Object::of(volume)).filter(|moving| moving.phase == Phase::Kept && moving.to == node)?;
+        let (claim, name) = (PersistentVolume::of(volume).spec().claim_ref(), Object::of(volume).name());
+        let text = format!("the old copy {name} of {} on node {}", Timestamp(moving.since_ms).rfc3339(), moving.from);
+        Some((Name { namespace: claim.namespace().into(), name: claim.name().into() }, text))
+    };
+    volumes.iter().filter_map(describe).collect()
 }
 
 fn snapshots(api: &Api, node: &str) -> Result<Vec<Name>> {
@@ -168,7 +183,8 @@ impl Host {
             name: name.into(),
             node: node.cloned(),
             master: master.cloned(),
-            has_other_node: nodes.iter().any(is_usable),
+            other_nodes: nodes.iter().filter(|node| is_usable(node)).cloned().collect(),
+            old_copies: old_copies(&api.list(&inventory::resource("PersistentVolume"))?, name),
             volumes: volumes(api, name)?,
             pods: api.pods_on(name)?,
             budgets: api.list(&inventory::resource("PodDisruptionBudget"))?,

@@ -2,12 +2,14 @@
 
 use crate::api::Name;
 use crate::drain::must_leave;
-use crate::host::{Host, Role, is_ready};
+use crate::host::{Host, Role, is_ready, labels};
 use anyhow::Result;
 use cli_support::progress::size;
+use inventory::pods;
+use moves::{Request, Stage};
 use objects::selector::Selector;
-use objects::views::{Object, PersistentVolume, PodDisruptionBudget};
-use objects::volumes::backup;
+use objects::views::{Object, PersistentVolume, Pod, PodDisruptionBudget};
+use objects::volumes::{SIZED_DRIVER, backup};
 use objects::{Timestamp, Value};
 use protos::observe::MovePlan;
 use std::collections::BTreeSet;
@@ -19,6 +21,8 @@ pub(crate) struct Plan {
     /// With `--lost`: the claims that have a backup, and the others.
     pub(crate) restorable: Vec<Name>,
     pub(crate) without_backup: Vec<Name>,
+    /// Their move to the lost node had not ended, so their source is still complete.
+    pub(crate) returning: Vec<Name>,
     notes: BTreeSet<String>,
     /// They need `--force`.
     pub(crate) losses: Vec<String>,
@@ -40,10 +44,10 @@ fn has_controller(pod: &Value) -> bool {
 
 /// Whether a budget allows no eviction even when all its pods are healthy.
 fn never_allows(budget: PodDisruptionBudget, pod: &Value) -> bool {
-    let labels = Object::of(pod).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())).collect();
     budget.namespace() == Object::of(pod).namespace()
         && budget.status().expected_pods() <= budget.status().desired_healthy()
-        && Selector::from_object(&budget.spec().selector().tree()).is_some_and(|selector| selector.matches(&labels))
+        && Selector::from_object(&budget.spec().selector().tree())
+            .is_some_and(|selector| selector.matches(&labels(pod)))
 }
 
 impl Plan {
@@ -58,9 +62,14 @@ impl Plan {
         plan.check_node(host);
         for (claim, volume) in host.claims() {
             let name = Name::of(claim);
-            let used = host.usage.get(&name).map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
+            // A `local` volume shares its file system with the rest of the node.
+            let used =
+                host.usage.get(&name).filter(|_| PersistentVolume::of(volume).spec().csi().driver() == SIZED_DRIVER);
+            let used = used.map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
             let start = format!("{name} ({}{used})", capacity(volume));
             if is_lost {
+                let old_copy = host.old_copies.get(&name);
+                plan.notes.extend(old_copy.map(|copy| format!("{name} also has {copy}, which is not restored")));
                 plan.add_restore(claim, start, now, &predict)?
             } else {
                 plan.add_move(&name, start, predict(&name)?)
@@ -105,8 +114,15 @@ impl Plan {
         predict: impl Fn(&Name) -> Result<MovePlan>,
     ) -> Result<()> {
         let (name, status) = (Name::of(claim), backup::Status::of(claim));
+        if let Some(moving) = moves::Status::of(Object::of(claim)).filter(|moving| moving.phase == Stage::Switching)
+            && !matches!(Request::of(Object::of(claim)), Some(Request::Restore(_)))
+        {
+            self.volumes.push(format!("{start} returns to {}, because its move had not ended", moving.from));
+            self.returning.push(name);
+            return Ok(());
+        }
         if status.id.is_empty() || Object::of(claim).annotation(backup::SECRET).is_none() {
-            self.volumes.push(format!("{start}: backup: none; ALL DATA IS LOST"));
+            self.volumes.push(format!("{start}: backup: none; ITS DATA ON THIS HOST IS LOST"));
             self.without_backup.push(name);
             return Ok(());
         }
@@ -158,9 +174,10 @@ impl Plan {
         if !is_up && (!leaving.is_empty() || host.claims().next().is_some()) {
             self.blockers.insert(format!("node {name} is not ready; start it, or pass --lost if it will not return"));
         }
-        if !leaving.is_empty() && !host.has_other_node {
+        if !leaving.is_empty() && host.other_nodes.is_empty() {
             self.blockers.insert("no other node is ready for the pods; join another host first".into());
         }
+        leaving.iter().filter(|pod| has_controller(pod)).for_each(|pod| self.check_pod(pod, host));
         for budget in host.budgets.iter().map(PodDisruptionBudget::of) {
             if let Some(pod) = leaving.iter().find(|pod| never_allows(budget, pod)) {
                 let (budget, pod) = (budget.name(), Name::of(pod));
@@ -168,6 +185,24 @@ impl Plan {
                     "PodDisruptionBudget {budget} never allows the eviction of pod {pod}; relax the budget"
                 ));
             }
+        }
+    }
+
+    /// The plan of a move covers the pods of its claims.
+    fn check_pod(&mut self, pod: &Value, host: &Host) {
+        let (name, spec) = (Name::of(pod), Pod::of(pod).spec());
+        let moves = |claim: &str| {
+            host.claims()
+                .any(|(own, _)| Name::of(own) == Name { namespace: name.namespace.clone(), name: claim.into() })
+        };
+        if pods::claims(spec).any(moves) {
+            return;
+        }
+        self.notes.extend(pods::host_paths(spec).map(|path| format!("the host path {path} of pod {name} stays here")));
+        let choice = objects::needs::NodeChoice::of(spec);
+        let allows = |node: &Value| choice.allows(Object::of(node).name(), &labels(node));
+        if !host.other_nodes.is_empty() && !host.other_nodes.iter().any(allows) {
+            self.losses.push(format!("the pod {name}, whose node selector or affinity allows no other node"));
         }
     }
 
@@ -213,7 +248,7 @@ mod tests {
         let node =
             json!({"status": {"conditions": [{"type": "Ready", "status": if is_ready { "True" } else { "Unknown" }}]}});
         let (master, status) = (members.first().cloned(), StatusResponse { members, ..StatusResponse::default() });
-        Host { name: "a".into(), node: Some(node), master, status, has_other_node: true, ..Host::default() }
+        Host { name: "a".into(), node: Some(node), master, status, other_nodes: vec![json!({})], ..Host::default() }
     }
 
     fn printed(host: &Host, is_lost: bool) -> String {
@@ -251,6 +286,41 @@ mod tests {
         assert!(text.contains("n/db (1Gi): backup: 120m old (0123abcd); is restored on b"), "{text}");
         assert!(text.contains("n/cache (1Gi): backup: none") && text.contains("Keep the host switched off"), "{text}");
         assert!(printed(&host, false).contains("BLOCKER  node a is not ready"));
+    }
+
+    #[test]
+    fn the_copies_that_survive_a_lost_host_are_named() {
+        let claimed = |name: &str, phase: &str| {
+            let annotations = json!({moves::STATUS: json!({"phase": phase, "from": "b"}).to_string()});
+            let claim = json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}});
+            Volume { object: json!({}), role: Role::Claimed(claim) }
+        };
+        let old_copies = [(Name { namespace: "n".into(), name: "moved".into() }, "the old copy x".into())].into();
+        let volumes = vec![claimed("moving", "Switching"), claimed("moved", "Completed")];
+        let text = printed(&Host { volumes, old_copies, ..host(&[], false) }, true);
+        assert!(
+            text.contains("n/moving () returns to b") && text.contains("n/moved also has the old copy x"),
+            "{text}"
+        );
+        assert_eq!(text.matches("backup: none").count(), 1, "{text}");
+    }
+
+    #[test]
+    fn a_pod_that_needs_this_host_is_a_loss_and_only_a_sized_volume_shows_its_usage() {
+        let metadata = json!({"namespace": "n", "name": "p", "ownerReferences": [{"controller": true}]});
+        let spec = json!({"nodeSelector": {"host": "a"}, "volumes": [{"hostPath": {"path": "/srv"}}]});
+        let text = printed(&Host { pods: vec![json!({"metadata": metadata, "spec": spec})], ..host(&[], true) }, false);
+        assert!(text.contains("loss     the pod n/p, whose") && text.contains("path /srv of pod n/p"), "{text}");
+        for driver in [SIZED_DRIVER, objects::storage::LOCAL_DRIVER] {
+            let claim = json!({"metadata": metadata});
+            let usage = [(Name::of(&claim), 5)].into();
+            let volumes =
+                vec![Volume { object: json!({"spec": {"csi": {"driver": driver}}}), role: Role::Claimed(claim) }];
+            assert_eq!(
+                printed(&Host { volumes, usage, ..host(&[], true) }, false).contains("used"),
+                driver == SIZED_DRIVER
+            );
+        }
     }
 
     #[test]

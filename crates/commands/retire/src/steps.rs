@@ -48,8 +48,12 @@ impl Steps<'_> {
         let (api, request) = (self.api, Request::From(self.host.name.clone()));
         while let Some(claim) = self.next_claim()? {
             let requester = volume::requester(api, &claim)?;
-            if requester.is_none() {
-                volume::request(api, &claim, Some(&request), self.args.rate.as_deref())?;
+            match (&requester, self.args.rate.as_deref()) {
+                (None, rate) => volume::request(api, &claim, Some(&request), rate)?,
+                (Some(requester), Some(rate)) => {
+                    api.merge(&requester.claim_path(), &json!({"metadata": {"annotations": {moves::RATE: rate}}}))?;
+                }
+                (Some(_), None) => {}
             }
             volume::finish(api, requester.as_ref().unwrap_or(&claim), &request)?;
         }
@@ -67,10 +71,8 @@ impl Steps<'_> {
 
     fn empty_node(&self) -> Result<()> {
         let (api, name) = (self.api, self.host.name.as_str());
-        api.merge(
-            &node_path(name),
-            &json!({"metadata": {"labels": {EXCLUDED: "true"}}, "spec": {"unschedulable": true}}),
-        )?;
+        let metadata = json!({"labels": {EXCLUDED: "true"}, "annotations": {moves::RETIRING: "true"}});
+        api.merge(&node_path(name), &json!({"metadata": metadata, "spec": {"unschedulable": true}}))?;
         println!("Cordoned {name}.");
         for _ in 0..ROUNDS_MAX {
             self.move_volumes()?;
@@ -162,8 +164,9 @@ impl Steps<'_> {
         }
         // The nodes are chosen for the pods, which are deleted with the Node.
         let is_waiting = |volume: &host::Volume| {
-            matches!(&volume.role, Role::Claimed(claim) if Request::of(Object::of(claim)).is_some())
-                && !objects::volumes::moves::is_moving(Object::of(&volume.object))
+            let Role::Claimed(claim) = &volume.role else { return false };
+            let is_moving = objects::volumes::moves::is_moving(Object::of(&volume.object));
+            plan.returning.contains(&Name::of(claim)) || (Request::of(Object::of(claim)).is_some() && !is_moving)
         };
         wait(START_MAX, || Ok(!host::volumes(api, name)?.iter().any(is_waiting)))?;
         api.delete(&node_path(name))?;
@@ -172,12 +175,14 @@ impl Steps<'_> {
                 eprintln!("warning: {error:#}");
             }
         }
-        for claim in &plan.without_backup {
-            println!("{claim} has no backup. To start with an empty volume, delete the claim and its pods.");
-        }
         let left = Vec::from_iter(host::claims(&host::volumes(api, name)?).map(|(claim, _)| Name::of(claim)));
+        for claim in left.iter().filter(|claim| plan.without_backup.contains(claim)) {
+            let first = self.host.old_copies.get(claim).map(|copy| format!(" That also deletes {copy}."));
+            let advice = "To start with an empty volume, delete the claim and its pods.";
+            println!("{claim} has no backup. {advice}{}", first.unwrap_or_default());
+        }
         if let Some(claim) = left.iter().find(|claim| !plan.without_backup.contains(claim)) {
-            bail!("{claim} has a backup, but was not restored; remove the cause, and run this command again");
+            bail!("{claim} is still bound to {name}; remove the cause, and run this command again");
         }
         self.conclude();
         Ok(())

@@ -349,6 +349,7 @@ pub(crate) fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) ->
     crate::tokens::mount(pod, ServiceAccount::of(&account), view, rng);
     admit_priority(pod, view)?;
     admit_runtime_class(pod, view)?;
+    move_requests::tolerate_retirement(pod, view);
     add_default_tolerations(pod);
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Admits a claim's request to move its volume. The leader then evicts pods for the writer, who must be allowed to do so.
 
-use crate::move_plan::Plan;
+use crate::move_plan::{Member, Plan};
 use authz::{Attributes, Identity, Verdict};
-use objects::views::Object;
-use objects::{FieldErrors, Key, Status, Timestamp, Value, registry};
+use objects::views::{Object, Pod};
+use objects::{FieldErrors, Key, Status, Timestamp, Value, json, registry};
 use state::View;
 
 fn check_rights(identity: &Identity, namespace: &str, claims: &[&str], view: &View) -> Result<(), String> {
@@ -65,4 +65,20 @@ pub(crate) fn check(
     }
     let delays = plan.delays.iter().map(|why| format!("the move will wait, because {why}"));
     Ok(delays.chain(plan.warnings.clone()).collect())
+}
+
+/// A retirement can take hours, and a move can fail after its evictions. Until its switch, a volume's pods have no other node.
+pub(crate) fn tolerate_retirement(pod: &mut Value, view: &View) {
+    let is_on_retiring_node = |claim: &Key| {
+        let member = view.get(claim).and_then(|claim| Member::of(claim, view));
+        let node = member.and_then(|member| view.get(&Key::new(registry::NODE, "", member.node())));
+        node.is_some_and(|node| node.annotation(moves::RETIRING).is_some())
+    };
+    if objects::storage::claims_of(Pod::of(pod)).iter().any(|used| is_on_retiring_node(&used.claim)) {
+        let toleration =
+            json!({"key": "node.kubernetes.io/unschedulable", "operator": "Exists", "effect": "NoSchedule"});
+        if !Pod::of(pod).spec().tolerations().iter().any(|own| *own.tree() == toleration) {
+            Pod::edit(pod).spec().tolerations().push(toleration);
+        }
+    }
 }

@@ -144,3 +144,17 @@ fn a_claim_template_can_only_grow_and_only_if_its_class_allows_it() {
     let set = cluster.object(&request(Verb::Get, "statefulsets", "s", Value::Null));
     assert_eq!(set.annotation(objects::kinds::claim_templates::GROWN), Some("data"));
 }
+
+#[test]
+fn only_the_pods_of_its_volumes_tolerate_the_cordon_of_a_retiring_node() {
+    let mut cluster = with_volumes();
+    add_pod(&mut cluster, "before", None);
+    cluster.object(&patch("nodes", "a", json!({"metadata": {"annotations": {::moves::RETIRING: "true"}}})));
+    add_pod(&mut cluster, "during", None);
+    cluster.object(&request(Verb::Create, "pods", "", pod("other")));
+    let tolerates = ["before", "during", "other"].map(|name| {
+        let pod = cluster.object(&request(Verb::Get, "pods", name, Value::Null));
+        pod["spec"]["tolerations"].to_string().contains("node.kubernetes.io/unschedulable")
+    });
+    assert_eq!(tolerates, [false, true, false]);
+}

@@ -22,7 +22,8 @@ pub(super) fn check(worker: &WorkerConfig) -> Vec<Finding> {
     }
     for path in paths {
         let message = format!("{} is a volume that the cluster does not have on this node", path.display());
-        findings.push(warning(message, "Copy the data that you need, and then delete it."));
+        let remedy = "It can have a claim's latest data; see \"Unlisted volumes\" in docs/operations/runbooks.md.";
+        findings.push(warning(message, remedy));
     }
     findings
 }
