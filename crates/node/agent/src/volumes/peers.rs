@@ -18,7 +18,7 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::rustls::ServerConfig;
@@ -187,12 +187,13 @@ impl Peers {
     }
 }
 
-async fn dial(address: SocketAddr, offer: &Offer) -> Result<tokio_rustls::client::TlsStream<TcpStream>> {
+async fn dial(address: SocketAddr, offer: &Offer) -> Result<tokio_rustls::client::TlsStream<BufReader<TcpStream>>> {
     ensure!(!objects::destination::is_forbidden(address.ip()), "{address} is a loopback or link-local address");
     let stream = TcpStream::connect(address).await?;
     configure(&stream)?;
     let tls = TlsConnector::from(Arc::new(pki::tls::user_client(None, &offer.certificate, Vec::new())?));
-    Ok(tls.connect(offer.name.clone().try_into()?, stream).await?)
+    // rustls reads 4 KiB at a time.
+    Ok(tls.connect(offer.name.clone().try_into()?, BufReader::with_capacity(2 * Frame::BYTES_MAX, stream)).await?)
 }
 
 /// Only the source has the certificate's key, so another host at one of the addresses receives no secret.

@@ -15,6 +15,8 @@ use std::time::SystemTime;
 
 /// A change in the same tick of the file system's clock leaves the `ctime` as it is. The coarsest tick is one second.
 const RECENT_S: i64 = 2;
+/// A smaller file can be stored in its inode.
+const HOLE_BYTES_MIN: u64 = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Stamp {
@@ -54,7 +56,10 @@ impl Scan {
             scan.entries.push(Scanned { id, stamp, parent, modified_s: meta.is_file().then(|| meta.mtime()) });
             let n_names = if meta.is_dir() { 1 } else { meta.nlink().max(1) };
             scan.size.used_bytes = scan.size.used_bytes.saturating_add(meta.blocks() * 512 / n_names);
-            scan.size.apparent_bytes = scan.size.apparent_bytes.saturating_add(meta.size() / n_names);
+            let hole_bytes = meta.size().saturating_sub(meta.blocks() * 512);
+            if meta.is_file() && hole_bytes >= HOLE_BYTES_MIN {
+                scan.size.hole_bytes = scan.size.hole_bytes.saturating_add(hole_bytes.div_ceil(n_names));
+            }
             Ok(())
         })?;
         Ok(scan)
@@ -174,6 +179,17 @@ mod tests {
             let paths =
                 next.unproven(&proven).map(|(id, _)| String::from_utf8_lossy(&id).trim_end_matches('\0').to_string());
             assert_eq!(Vec::from_iter(paths).join(" "), expected, "{before}, then {after}");
+        }
+    }
+
+    #[test]
+    fn holes_are_counted_by_file() {
+        use super::super::helper::Holes;
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("small"), "x").unwrap();
+        for (size, expected) in [(0, Holes::None), (8192, Holes::Few), (1 << 30, Holes::Many)] {
+            std::fs::File::create(root.path().join("sparse")).unwrap().set_len(size).unwrap();
+            assert_eq!(Scan::of(root.path(), SystemTime::now()).unwrap().size.holes(), expected);
         }
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Setup {
 pub(super) struct Pull {
     pub(super) is_last: bool,
     pub(super) is_empty: bool,
-    pub(super) has_holes: bool,
+    pub(super) holes: Holes,
     pub(super) bytes_per_second: u64,
 }
 
@@ -77,8 +77,29 @@ pub(super) enum Command {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Size {
     pub(super) used_bytes: u64,
-    /// With the holes.
-    pub(super) apparent_bytes: u64,
+    /// Of the files that have at least one whole block less than their size.
+    pub(super) hole_bytes: u64,
+}
+
+/// How much of a volume is holes.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Holes {
+    /// Looking for zeros would halve rsync's rate.
+    None,
+    Few,
+    /// rsync reads and sends the zeros of a hole, so the pass is compressed.
+    Many,
+}
+
+impl Size {
+    pub(super) fn holes(self) -> Holes {
+        const FEW_BYTES_MAX: u64 = 256 << 20;
+        match self.hole_bytes {
+            0 => Holes::None,
+            1..=FEW_BYTES_MAX => Holes::Few,
+            _ => Holes::Many,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

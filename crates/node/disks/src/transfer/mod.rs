@@ -16,13 +16,10 @@ pub use process::Sandbox;
 use crate::restic::Progress;
 use crate::{Children, Store};
 use anyhow::{Result, bail, ensure};
-use helper::{Command, Pull, Size};
+use helper::{Command, Holes, Pull};
 use process::Process;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
-
-/// rsync reads and sends the zeros of a hole, so a volume with more holes than this is compressed.
-const HOLE_BYTES_MAX: u64 = 256 << 20;
 
 /// What the target needs to create the copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,7 +35,7 @@ pub struct Pass {
     /// The pods have stopped.
     pub is_last: bool,
     pub used_bytes: u64,
-    has_holes: bool,
+    holes: Holes,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -105,9 +102,9 @@ impl Source {
 
     pub async fn send_pass(&mut self, link: &mut Link, is_last: bool) -> Result<Passed> {
         let started = Instant::now();
-        let Size { used_bytes, apparent_bytes } = self.0.run(Command::Scan { is_last }).await?;
-        let has_holes = apparent_bytes.saturating_sub(used_bytes) > HOLE_BYTES_MAX;
-        link.send(&Message::Start(Pass { is_last, used_bytes, has_holes })).await?;
+        let size = self.0.run(Command::Scan { is_last }).await?;
+        let (used_bytes, holes) = (size.used_bytes, size.holes());
+        link.send(&Message::Start(Pass { is_last, used_bytes, holes })).await?;
         self.0.exchange(Command::SendUnproven, link, &|_| ()).await?;
         self.0.exchange(Command::Serve, link, &|_| ()).await?;
         expect(link, &Message::Received).await?;
@@ -177,7 +174,7 @@ impl Target {
         let pull = Pull {
             is_last: pass.is_last,
             is_empty: std::mem::take(&mut self.is_empty),
-            has_holes: pass.has_holes,
+            holes: pass.holes,
             bytes_per_second: self.bytes_per_second,
         };
         self.process.exchange(Command::Pull(pull), link, progress).await?;

@@ -3,7 +3,7 @@
 //! The target is the client, so the other worker chooses none of the options with which files are written. The source is
 //! a read-only daemon whose root is the volume, so no link leads out of it, even while a pod swaps directories.
 
-use super::helper::{DATA, Pull};
+use super::helper::{DATA, Holes, Pull};
 use super::tree::HOST_ATTRIBUTES;
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
@@ -61,7 +61,7 @@ pub(super) fn serve(connection: TcpStream) -> Result<()> {
     daemon.status().context("cannot start rsync").map(drop)
 }
 
-fn arguments(Pull { is_empty, has_holes, bytes_per_second, .. }: Pull, is_block: bool) -> Vec<String> {
+fn arguments(Pull { is_empty, holes, bytes_per_second, .. }: Pull, is_block: bool) -> Vec<String> {
     let always = [
         "--archive",
         "--hard-links",
@@ -80,7 +80,8 @@ fn arguments(Pull { is_empty, has_holes, bytes_per_second, .. }: Pull, is_block:
     arguments.push(format!("--bwlimit={}", (bytes_per_second >> 10).max(1)));
     arguments.extend(HOST_ATTRIBUTES.iter().chain(&["system."]).map(|start| format!("--filter=-x {start}*")));
     // An image keeps all its blocks.
-    for (flag, applies) in [("--sparse", !is_block), ("--whole-file", is_empty), ("--compress", has_holes)] {
+    let is_sparse = !is_block && holes != Holes::None;
+    for (flag, applies) in [("--sparse", is_sparse), ("--whole-file", is_empty), ("--compress", holes == Holes::Many)] {
         if applies {
             arguments.push(flag.into());
         }
