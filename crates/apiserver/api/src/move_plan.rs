@@ -122,10 +122,16 @@ fn pod_blocker(pod: &Record, view: &View) -> Option<String> {
     let Some(owner) = pod.header.controller() else {
         return Some(format!("pod {name} has no controller that would replace it; delete it first"));
     };
+    // A Compose service without a restart policy is such a Job, even a database.
+    let replaces_deleted_pods = || {
+        let job = view.get(&Key::new(registry::JOB, &pod.key.namespace, &owner.name));
+        job.is_some_and(|job| job.annotation(objects::compose::REPLACE_DELETED_PODS) == Some("true"))
+    };
     let kind = match (owner.api_version.as_str(), owner.kind.as_str()) {
         ("apps/v1", "DaemonSet") => {
             return Some(format!("pod {name} belongs to a DaemonSet, which binds it to its node"));
         }
+        ("batch/v1", "Job") if replaces_deleted_pods() => registry::JOB,
         ("batch/v1", "Job") => return Some(format!("pod {name} belongs to a Job; wait until it has finished")),
         ("apps/v1", "ReplicaSet") => registry::REPLICA_SET,
         ("apps/v1", "StatefulSet") => registry::STATEFUL_SET,

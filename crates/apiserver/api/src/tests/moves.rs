@@ -78,6 +78,16 @@ fn everything_that_cannot_follow_is_named_at_once() {
 }
 
 #[test]
+fn a_job_that_replaces_deleted_pods_can_follow() {
+    let mut cluster = with_volumes();
+    let template = json!({"spec": {"restartPolicy": "OnFailure", "containers": pod("o")["spec"]["containers"]}});
+    let metadata = json!({"name": "o", "annotations": {objects::compose::REPLACE_DELETED_PODS: "true"}});
+    cluster.object(&request(Verb::Create, "jobs", "", json!({"metadata": metadata, "spec": {"template": template}})));
+    add_pod(&mut cluster, "db", Some(("batch/v1", "Job")));
+    assert_eq!(cluster.object(&annotation(TO, Some("b"))).annotation(TO), Some("b"));
+}
+
+#[test]
 fn the_writer_must_be_allowed_to_patch_every_claim_and_to_evict() {
     let mut cluster = with_volumes();
     add_pod(&mut cluster, "db", Some(("apps/v1", "StatefulSet")));
