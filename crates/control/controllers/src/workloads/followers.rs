@@ -4,7 +4,7 @@ use crate::{Context, Definition, Plan};
 use api::move_plan::Member;
 use objects::storage::SELECTED_NODE;
 use objects::views::Deployment;
-use objects::volumes::moves::{HOSTNAME, follows_volumes};
+use objects::volumes::moves::{FOLLOWS, HOSTNAME, follows_volumes};
 use objects::{Event, Key, Record, registry};
 use state::View;
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "volume-followers",
-    primary: Some(registry::DEPLOYMENT),
-    watches: &[(registry::PERSISTENT_VOLUME_CLAIM, followers_of_claim)],
+    watches: &[(registry::DEPLOYMENT, changed_follower), (registry::PERSISTENT_VOLUME_CLAIM, followers_of_claim)],
+    other_keys: |view| followers("", view),
     since: moves::SINCE,
     reconcile,
     ..Definition::BASE
@@ -21,14 +21,27 @@ pub(crate) const CONTROLLER: Definition = Definition {
 
 const COMPONENT: &str = "volume-mover";
 
+fn followers(namespace: &str, view: &View) -> Vec<Key> {
+    let deployments = view.list(registry::DEPLOYMENT, namespace, None);
+    deployments.filter(|one| one.annotation(FOLLOWS).is_some()).map(|one| one.key.clone()).collect()
+}
+
+/// A Deployment's generation also changes with its annotations.
+fn changed_follower(event: &state::Event, _: &View) -> Vec<Key> {
+    let is_changed = |new: &&Arc<Record>| {
+        event.old.as_ref().is_none_or(|old| old.header.generation != new.header.generation)
+            && new.annotation(FOLLOWS).is_some()
+    };
+    event.new.iter().filter(is_changed).map(|new| new.key.clone()).collect()
+}
+
 /// The switch of a move changes the node of the claim too.
 fn followers_of_claim(event: &state::Event, view: &View) -> Vec<Key> {
     let place = |claim: &Arc<Record>| (claim.annotation(SELECTED_NODE).map(String::from), claim.header.phase.clone());
     if event.new.is_none() || event.old.as_ref().map(place) == event.new.as_ref().map(place) {
         return Vec::new();
     }
-    let deployments = view.list(registry::DEPLOYMENT, &event.key.namespace, None);
-    deployments.filter(|one| follows_volumes(one.view())).map(|one| one.key.clone()).collect()
+    followers(&event.key.namespace, view)
 }
 
 /// The host name of the node that has all the built-in volumes of a Deployment.

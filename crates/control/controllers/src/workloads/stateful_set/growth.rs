@@ -31,10 +31,12 @@ fn claims_of_set(event: &state::Event, view: &View) -> Vec<Key> {
 
 fn claims_under_quota(event: &state::Event, view: &View) -> Vec<Key> {
     let limits = |quota: &Arc<Record>| quota.view::<ResourceQuota>().spec().hard().to_value();
-    if event.old.as_ref().is_none_or(|old| Some(limits(old)) == event.new.as_ref().map(limits)) {
+    let mut sets = view.list(registry::STATEFUL_SET, &event.key.namespace, None).peekable();
+    if sets.peek().is_none() || event.old.as_ref().is_none_or(|old| Some(limits(old)) == event.new.as_ref().map(limits))
+    {
         return Vec::new();
     }
-    view.list(registry::STATEFUL_SET, &event.key.namespace, None).flat_map(|set| smaller_claims(set, view)).collect()
+    sets.flat_map(|set| smaller_claims(set, view)).collect()
 }
 
 fn smaller_claims(set: &Record, view: &View) -> Vec<Key> {
