@@ -215,6 +215,9 @@ impl Bench<'_> {
         let source = usize::from(node_of(cluster, "local") == WORKERS[1]);
         let position = |end: End| if end == End::Source { source } else { 1 - source };
         let (faults, target) = (&self.faults[position(case.at)], WORKERS[1 - source]);
+        // A worker can still be reporting the disk that the previous case has filled.
+        let has_room = || cluster.run(&["volume", "move", "local", "--to", target, "--dry-run"]).status.success();
+        cluster.until_true("room on the target", has_room);
         let moment = if rng.chance(1, 3) { "after" } else { "before" };
         // A step is also interrupted while it runs.
         let delay = if rng.chance(1, 2) { Some(Duration::from_millis(rng.below(200))) } else { None };
