@@ -110,6 +110,7 @@ impl Site<'_> {
 
     fn sql(&self, statement: &str) -> Option<String> {
         let output = self.client("psql", &["-XqAtc", statement]);
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().into())
     }
 
