@@ -63,8 +63,8 @@ impl Plan {
         for (claim, volume) in host.claims() {
             let name = Name::of(claim);
             // A `local` volume shares its file system with the rest of the node.
-            let used =
-                host.usage.get(&name).filter(|_| PersistentVolume::of(volume).spec().csi().driver() == SIZED_DRIVER);
+            let is_sized = PersistentVolume::of(volume).spec().csi().driver() == SIZED_DRIVER;
+            let used = if is_sized { host.usage.get(&name) } else { None };
             let used = used.map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
             let start = format!("{name} ({}{used})", capacity(volume));
             if is_lost {

@@ -192,7 +192,10 @@ pub fn run(args: &Args) -> Result<()> {
         }
         None => (claim.clone(), plan(&api, &claim, args.to.as_deref())?),
     };
-    let Some(wanted) = wanted.filter(|_| !args.dry_run) else { return Ok(()) };
+    if args.dry_run {
+        return Ok(());
+    }
+    let Some(wanted) = wanted else { return Ok(()) };
     request(&api, &subject, Some(&wanted), args.rate.as_deref())?;
     eprintln!("The move continues without this command. To stop it, run `balsa volume move {claim} --cancel`.");
     if args.no_wait { Ok(()) } else { finish(&api, &subject, &wanted) }

@@ -50,7 +50,10 @@ fn host_of_volumes<'a>(deployment: &Record, view: &'a View) -> Option<&'a str> {
     let names = volumes.iter().map(|volume| volume.persistent_volume_claim().claim_name());
     let keys = names.map(|name| Key::new(registry::PERSISTENT_VOLUME_CLAIM, &deployment.key.namespace, name));
     let mut nodes = BTreeSet::from_iter(keys.filter_map(|key| Some(Member::of(view.get(&key)?, view)?.node())));
-    let node = nodes.pop_first().filter(|_| nodes.is_empty())?;
+    if nodes.len() > 1 {
+        return None;
+    }
+    let node = nodes.pop_first()?;
     view.get(&Key::new(registry::NODE, "", node))?.view::<objects::views::Object>().label(HOSTNAME)
 }
 

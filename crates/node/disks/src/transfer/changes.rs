@@ -121,7 +121,10 @@ pub(super) fn invalidate(root: &Path, mut input: impl BufRead) -> Result<()> {
         if !meta.is_dir() && meta.nlink() > 1 {
             linked.insert(inode);
         }
-        let Some(modified_s) = unproven.get(&id).filter(|_| meta.is_file()) else { return Ok(()) };
+        if !meta.is_file() {
+            return Ok(());
+        }
+        let Some(modified_s) = unproven.get(&id) else { return Ok(()) };
         // It is nearer to zero, so the file system can store it if it can store the real time.
         let other_s = if *modified_s > 0 { modified_s - 1 } else { modified_s + 1 };
         let times = Timestamps {

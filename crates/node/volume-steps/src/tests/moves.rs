@@ -145,7 +145,7 @@ impl Worker<'_> {
             };
             self.until(|world| link == Some(world.n_links)).await?;
             let nodes = &mut self.world().nodes;
-            nodes[TARGET].cached = before.filter(|_| before == nodes[SOURCE].cached);
+            nodes[TARGET].cached = if before == nodes[SOURCE].cached { before } else { None };
         }
         self.world().nodes[TARGET].n_finished = position + 1;
         Ok(())
@@ -229,7 +229,10 @@ impl World {
     }
 
     fn job(&self, node: usize) -> Option<JobId> {
-        let moving = self.moving.as_ref().filter(|_| self.is_up(node))?;
+        if !self.is_up(node) {
+            return None;
+        }
+        let moving = self.moving.as_ref()?;
         Some((moving.duty_of(NODES[node])?, moving.attempt))
     }
 
