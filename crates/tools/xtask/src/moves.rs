@@ -162,7 +162,9 @@ impl Database<'_> {
             Ok(started.elapsed())
         });
         daemon.kill().and_then(|()| daemon.wait())?;
-        copied.and_then(|duration| Ok(std::fs::remove_dir_all(&copy).map(|()| duration)?))
+        let duration = copied?;
+        std::fs::remove_dir_all(&copy)?;
+        Ok(duration)
     }
 
     /// Both copies begin after a sync, with the volume in the page cache, and run under the same load.

@@ -265,7 +265,10 @@ impl World {
 
     fn lead(&mut self) {
         let unready = [SOURCE, TARGET].into_iter().find(|node| !self.is_up(*node)).map(|node| NODES[node].to_string());
-        let Some(moving) = self.moving.as_mut().filter(|_| self.tick >= self.leader_down_until) else { return };
+        if self.tick < self.leader_down_until {
+            return;
+        }
+        let Some(moving) = self.moving.as_mut() else { return };
         let now_ms = i64::from(self.tick) * 200;
         let has_pods = self.pod == Some((SOURCE, false));
         match next(
