@@ -10,7 +10,8 @@ use objects::views::{
 };
 use std::path::Path;
 
-pub const HOSTNAME: &str = "kubernetes.io/hostname";
+pub use objects::volumes::moves::HOSTNAME;
+
 pub const WORKLOADS: [&str; 8] =
     ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob", "Pod"];
 /// Every host has these, and they hold no application's data.
