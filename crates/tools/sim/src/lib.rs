@@ -40,6 +40,8 @@ pub mod points;
 mod rounds;
 mod services;
 #[cfg(test)]
+mod sessions;
+#[cfg(test)]
 mod suspicion;
 mod tenants;
 mod trace;

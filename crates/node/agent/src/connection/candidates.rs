@@ -85,11 +85,11 @@ impl<'a> Candidates<'a> {
         self.order.insert(0, Candidate { address: address.into(), was_overtaken: false });
     }
 
-    /// A master can accept connections and no session, for example without a quorum. After a second such failure in a
-    /// row, all other addresses come first.
-    pub(super) fn record_failure(&mut self, address: &str, is_repeated: bool) {
+    /// A master can accept connections and no session, for example without a quorum. After a lasting failure, even the
+    /// addresses that did not connect come before it.
+    pub(super) fn record_failure(&mut self, address: &str, is_lasting: bool) {
         let Some(position) = self.position(address) else { return };
-        self.order[position].was_overtaken = is_repeated;
+        self.order[position].was_overtaken = is_lasting;
         self.order[position..].rotate_left(1);
     }
 }

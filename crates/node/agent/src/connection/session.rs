@@ -35,6 +35,13 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// An election takes less.
 const WARN_AFTER: Duration = Duration::from_secs(4);
 
+/// Which side has ended a session without an error.
+#[derive(PartialEq)]
+enum ClosedBy {
+    Worker,
+    Master,
+}
+
 async fn connect(shared: &Shared, candidates: &mut Candidates<'_>) -> Result<Dialed, tonic::Status> {
     let mut others = Vec::new();
     if shared.options.session_master.is_some() {
@@ -76,7 +83,13 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
             result
         };
         match attempt.await {
-            Ok(()) => tracing::info!(%master, "session closed"),
+            Ok(closed_by) => {
+                tracing::info!(%master, "session closed");
+                // A master without a leader holds a hello until it times out, and by then the node would be lost.
+                if closed_by == ClosedBy::Master {
+                    candidates.record_failure(&master, true);
+                }
+            }
             Err(error) if error.code() == tonic::Code::AlreadyExists => return Ended::Duplicate,
             Err(error) if error.metadata().contains_key(trust::RETIRED_METADATA) => return Ended::Retired,
             Err(error) => {
@@ -170,7 +183,7 @@ async fn hold(
     session: u64,
     up: &mut mpsc::Receiver<from_worker::Message>,
     (candidates, next): (&mut Candidates<'_>, &mut Option<Dialed>),
-) -> Result<(), tonic::Status> {
+) -> Result<ClosedBy, tonic::Status> {
     let (master, (sender, receiver)) = (address.as_str(), mpsc::channel(64));
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
     let mut features = shared.node.features.subscribe();
@@ -235,20 +248,20 @@ async fn hold(
         tokio::select! {
             _ = resumed.changed() => {}
             // The next session uses the new certificate, and reports its step.
-            Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(()),
+            Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(ClosedBy::Worker),
             bound = &mut binding, if !is_bound => {
                 *next = Some(bound);
-                return Ok(());
+                return Ok(ClosedBy::Worker);
             }
             dialed = &mut replacement => {
                 *next = Some(dialed);
-                return Ok(());
+                return Ok(ClosedBy::Worker);
             }
-            () = &mut suspicions => return Ok(()),
+            () = &mut suspicions => return Ok(ClosedBy::Worker),
             // The next hello has the new capabilities.
-            _ = features.changed() => return Ok(()),
+            _ = features.changed() => return Ok(ClosedBy::Worker),
             message = incoming.next(), if is_ready => match message {
-                None => return Ok(()),
+                None => return Ok(ClosedBy::Master),
                 Some(message) => {
                     let message = message?;
                     if let Some(to_worker::Message::Ack(ack)) = &message.message {
@@ -318,7 +331,7 @@ async fn hold(
                 }
             }
             message = up.recv() => {
-                let Some(message) = message else { return Ok(()) };
+                let Some(message) = message else { return Ok(ClosedBy::Worker) };
                 sender.send(from(message)).await.map_err(closed)?;
             }
         }
