@@ -159,6 +159,17 @@ fn a_set_grows_its_claims(cluster: &Cluster) {
     );
 }
 
+/// At its first rate, the move would take five minutes.
+fn a_retirement_changes_the_rate_of_a_running_move(cluster: &Cluster) {
+    cluster.shell("app-0", "head -c 300000000 /dev/zero > /local/more");
+    let request = ["balsa.dev/move-to=worker-1", "balsa.dev/move-rate=1Mi"];
+    cluster.kubectl(&[&["annotate", "--overwrite", "pvc", "local"][..], &request].concat(), "");
+    cluster.until_true("the copy", || status(cluster, "local").phase == Stage::Copying);
+    cluster.ok(&["node", "retire", "worker-2", "--rate", "1Gi"]);
+    assert_eq!(node_of(cluster, "local"), "worker-1");
+    assert_eq!(cluster.object("pvc", "local")["metadata"]["annotations"]["balsa.dev/move-rate"], "1Gi");
+}
+
 #[test]
 fn volumes_move_behind_nat() {
     if !crate::cluster::wanted("storage::moves::volumes_move_behind_nat") || !nix::unistd::geteuid().is_root() {
@@ -169,6 +180,7 @@ fn volumes_move_behind_nat() {
     assert!(log(&cluster, "worker-2").contains("is_direct=false"));
     a_slow_move_shows_its_progress_and_can_be_cancelled(&cluster, &pod);
     a_set_grows_its_claims(&cluster);
+    a_retirement_changes_the_rate_of_a_running_move(&cluster);
 }
 
 #[test]

@@ -44,16 +44,28 @@ impl Steps<'_> {
         Ok(host::claims(&host::volumes(self.api, &self.host.name)?).next().map(|(claim, _)| Name::of(claim)))
     }
 
+    /// The node's other volumes wait for these moves, so the rate applies to all of them first.
+    fn change_running_moves(&self, rate: &str) -> Result<()> {
+        let volumes = host::volumes(self.api, &self.host.name)?;
+        let moving =
+            host::claims(&volumes).filter(|(_, volume)| objects::volumes::moves::is_moving(Object::of(volume)));
+        for (claim, _) in moving {
+            if let Some(requester) = volume::requester(self.api, &Name::of(claim))? {
+                self.api.merge(&requester.claim_path(), &json!({"metadata": {"annotations": {moves::RATE: rate}}}))?;
+            }
+        }
+        Ok(())
+    }
+
     fn move_volumes(&self) -> Result<()> {
-        let (api, request) = (self.api, Request::From(self.host.name.clone()));
+        let (api, request, rate) = (self.api, Request::From(self.host.name.clone()), self.args.rate.as_deref());
         while let Some(claim) = self.next_claim()? {
+            if let Some(rate) = rate {
+                self.change_running_moves(rate)?;
+            }
             let requester = volume::requester(api, &claim)?;
-            match (&requester, self.args.rate.as_deref()) {
-                (None, rate) => volume::request(api, &claim, Some(&request), rate)?,
-                (Some(requester), Some(rate)) => {
-                    api.merge(&requester.claim_path(), &json!({"metadata": {"annotations": {moves::RATE: rate}}}))?;
-                }
-                (Some(_), None) => {}
+            if requester.is_none() {
+                volume::request(api, &claim, Some(&request), rate)?;
             }
             volume::finish(api, requester.as_ref().unwrap_or(&claim), &request)?;
         }
