@@ -9,6 +9,7 @@ use crate::network::probe::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
+use std::time::Duration;
 
 pub(super) fn the_dashboard_shows_each_path(lab: &Lab) {
     let (_ui, url) = dashboard::serve(&lab.cluster);
@@ -51,7 +52,9 @@ pub(super) fn a_node_without_its_tunnel_is_not_ready(lab: &Lab) {
     // The tunnel process ends with its device, and the worker starts another within a second.
     let port = eventually(PATIENCE, || {
         lab.shell("worker-2", "ip link delete balsa-wg || true");
-        lab.on_node(2).enter(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 51_871))).map_err(|error| error.to_string())
+        // The port is free only between the two processes.
+        let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 51_871)).map_err(|error| error.to_string());
+        lab.on_node(2).enter(|| testkit::poll(Duration::from_secs(1), Duration::from_millis(1), bind))
     });
     let reason = "cannot use UDP port 51871";
     lab.wait_for("node", "worker-2", reason, |node| !is_ready(node) && node["status"].to_string().contains(reason));
