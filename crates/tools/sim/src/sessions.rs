@@ -70,7 +70,7 @@ fn the_nodes_of_a_removed_master_or_an_isolated_leader_stay_ready() {
             if runtime.unwrap().block_on(fewest_ready(seed, master, loss)) < N_WORKERS {
                 lost.push((seed, master, loss));
             }
-            std::fs::remove_dir_all(workers::folder()).unwrap();
+            runtime::tree::remove(&workers::folder()).unwrap();
         }
     }
     assert!(lost.is_empty(), "{lost:?}");
