@@ -196,6 +196,16 @@ async fn files_arrive_as_they_were_when_their_writer_stopped() {
     assert!(copy.join("sparse").metadata().unwrap().blocks() < 100);
 }
 
+#[tokio::test]
+async fn a_file_that_now_ends_in_zeros_keeps_no_old_bytes() {
+    let Some(site) = site("storage::transfers::a_file_that_now_ends") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    shell(&transfer.roots[0], "truncate -s 1M sparse; head -c 1M /dev/urandom > table");
+    transfer.pass(false).await;
+    shell(&transfer.roots[0], "dd if=/dev/zero of=table bs=4096 seek=255 count=1 conv=notrunc status=none");
+    transfer.finish("the last page is cleared").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_link_leads_either_end_out_of_its_volume() {
     let Some(site) = site("storage::transfers::no_link") else { return };

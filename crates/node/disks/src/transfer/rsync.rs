@@ -81,7 +81,9 @@ fn arguments(Pull { is_empty, holes, bytes_per_second, .. }: Pull, is_block: boo
     arguments.extend(HOST_ATTRIBUTES.iter().chain(&["system."]).map(|start| format!("--filter=-x {start}*")));
     // An image keeps all its blocks.
     let is_sparse = !is_block && holes != Holes::None;
-    for (flag, applies) in [("--sparse", is_sparse), ("--whole-file", is_empty), ("--compress", holes == Holes::Many)] {
+    // Before 3.3.0, a sparse update in place keeps the old bytes where a file now ends in zeros. A whole file is truncated first.
+    let is_whole = is_empty || is_sparse;
+    for (flag, applies) in [("--sparse", is_sparse), ("--whole-file", is_whole), ("--compress", holes == Holes::Many)] {
         if applies {
             arguments.push(flag.into());
         }
@@ -157,6 +159,18 @@ mod tests {
         assert!(errors.lasting.is_none() && errors.first.as_ref().is_some_and(|line| line.contains("vanished")));
         errors.read(r#"rsync: [receiver] write failed on "/data/b": No space left on device (28)"#);
         assert!(errors.lasting.unwrap().contains("No space"));
+    }
+
+    #[test]
+    fn a_sparse_pass_never_updates_a_part_of_a_file() {
+        let flags = |holes: Holes, is_block: bool| {
+            let all = arguments(Pull { is_last: true, is_empty: false, holes, bytes_per_second: 1 }, is_block);
+            ["--sparse", "--whole-file"].map(|flag| all.iter().any(|argument| argument == flag))
+        };
+        assert_eq!(flags(Holes::Few, false), [true, true]);
+        assert_eq!(flags(Holes::Many, false), [true, true]);
+        assert_eq!(flags(Holes::None, false), [false, false]);
+        assert_eq!(flags(Holes::Few, true), [false, false]);
     }
 
     #[test]
