@@ -95,7 +95,7 @@ pub(super) fn a_database_fills_grows_and_is_restored(cluster: &Cluster, store: &
         annotate(cluster, json!({"balsa.dev/backup-now": trigger}));
         cluster.until_true("the backup", || {
             let claim = cluster.json(&["get", "pvc", "db"]);
-            let status = objects::volumes::backup::Status::of(&claim);
+            let status = objects::volumes::backup::Status::of(&claim).unwrap();
             status.trigger == trigger && status.succeeded_ms == status.started_ms
         });
     }

@@ -30,9 +30,9 @@ pub(super) fn until_backup_ends(cluster: &Cluster, claim: &str, trigger: &str) -
     let get = || cluster.json(&["get", "pvc", claim]);
     cluster.until_true("the end of the backup", || {
         let claim = get();
-        Status::of(&claim).trigger == trigger && claim["metadata"]["labels"][objects::volumes::JOB].is_null()
+        Status::of(&claim).unwrap().trigger == trigger && claim["metadata"]["labels"][objects::volumes::JOB].is_null()
     });
-    Status::of(&get())
+    Status::of(&get()).unwrap()
 }
 
 pub(super) fn back_up(cluster: &Cluster, claim: &str) -> Status {

@@ -61,11 +61,13 @@ impl<'a> Member<'a> {
     }
 
     /// The ID of the claim's latest backup.
-    pub fn backup(&self) -> Option<String> {
-        self.claim.annotation(backup::SECRET)?;
-        let id = backup::Status::of(&self.claim.value()).id;
+    pub fn backup(&self) -> Result<Option<String>, objects::stored::Unreadable> {
+        if self.claim.annotation(backup::SECRET).is_none() {
+            return Ok(None);
+        }
+        let id = backup::Status::of(&self.claim.value())?.id;
         let is_id = (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_id { Some(id) } else { None }
+        Ok(if is_id { Some(id) } else { None })
     }
 }
 
@@ -183,7 +185,7 @@ impl<'a> Plan<'a> {
                 let claims = claims.iter().filter(|key| seen.insert(key)).filter_map(|key| view.get(key));
                 let members = claims.filter(|claim| !is_ephemeral(claim)).filter_map(|claim| Member::of(claim, view));
                 for member in members.filter(|member| member.node() == first.node()) {
-                    if is_restore && member.backup().is_none() {
+                    if is_restore && member.backup() == Ok(None) {
                         self.abandoned.push(member.claim.key.clone());
                     } else {
                         self.members.push(member);
@@ -274,8 +276,14 @@ impl<'a> Plan<'a> {
         }
         if !request.is_restore() {
             plan.check_move(request, view, now);
-        } else if first.backup().is_none() {
+        } else if first.backup() == Ok(None) {
             plan.blockers.push(format!("claim {name} has no backup"));
+        } else {
+            for member in &plan.members {
+                if let Err(why) = member.backup() {
+                    plan.blockers.push(format!("claim {}: {why}", member.claim.key.name));
+                }
+            }
         }
         for messages in [&mut plan.blockers, &mut plan.delays, &mut plan.warnings] {
             messages.truncate(MESSAGES_MAX);

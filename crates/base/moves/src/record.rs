@@ -3,6 +3,7 @@
 //! Until the switch, that copy is the new one. The switch exchanges the nodes of the two PersistentVolumes.
 
 use crate::Request;
+use objects::stored::{self, Unreadable};
 use objects::views::Object;
 use objects::{Value, json};
 use serde::{Deserialize, Serialize};
@@ -102,9 +103,8 @@ impl Move {
         }
     }
 
-    /// `None` also for a record that cannot be parsed, whose copies are then left as they are.
-    pub fn of(copy: Object) -> Option<Move> {
-        serde_json::from_str(copy.annotation(RECORD)?).ok()
+    pub fn of(copy: Object) -> Result<Option<Move>, Unreadable> {
+        stored::parse(RECORD, copy.annotation(RECORD))
     }
 
     pub fn store(&self, copy: &mut Value) {

@@ -42,6 +42,7 @@ pub mod signal;
 pub mod sizing;
 pub mod status;
 pub mod storage;
+pub mod stored;
 pub mod strategy;
 pub mod time;
 pub mod token;

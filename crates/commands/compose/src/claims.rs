@@ -88,13 +88,27 @@ impl Origin {
     }
 }
 
+fn read_origins(claim: &Value) -> Result<Vec<Origin>, objects::stored::Unreadable> {
+    Ok(objects::stored::parse(ORIGINS, claim.annotation(ORIGINS))?.unwrap_or_default())
+}
+
+/// Fails if it is unknown which mount a claim belongs to, because that mount would get a new, empty claim.
+pub(crate) fn check_origins(namespace: &str, cluster: &Inventory) -> anyhow::Result<()> {
+    for claim in cluster.all("PersistentVolumeClaim", namespace) {
+        read_origins(claim).map_err(|why| anyhow::anyhow!("claim {}: {why}", PersistentVolumeClaim::of(claim).name()))?;
+    }
+    Ok(())
+}
+
+/// For a claim that has passed `check_origins`.
 fn recorded_origins(claim: &Value) -> Vec<Origin> {
-    claim.annotation(ORIGINS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    read_origins(claim).unwrap_or_default()
 }
 
 /// Whether `docker compose down --volumes` would delete the claim's data. A volume with a `name` of its own can be external.
 pub fn is_volume_of(claim: &Value, project: &str) -> bool {
-    let is_directory = recorded_origins(claim).iter().any(|origin| matches!(origin, Origin::Directory(_)))
+    let Ok(origins) = read_origins(claim) else { return false };
+    let is_directory = origins.iter().any(|origin| matches!(origin, Origin::Directory(_)))
         || (claim.annotation(ORIGINS).is_none() && PersistentVolumeClaim::of(claim).name().starts_with("bind-"));
     !is_directory && claim.annotation(DOCKER_VOLUME).is_none_or(|name| name.starts_with(&format!("{project}_")))
 }

@@ -318,6 +318,7 @@ fn translate_with(
     options: &Options,
     adjust: impl FnMut(&mut Translated),
 ) -> Result<Translation> {
+    claims::check_origins(&model.namespace, cluster)?;
     let mut left_out = Vec::new();
     let services = &enabled_services(model, options, &mut left_out)?;
     let awaited =

@@ -183,7 +183,10 @@ fn node(node: Node) -> Summary {
 }
 
 fn claim(claim: PersistentVolumeClaim) -> Summary {
-    let backup = objects::volumes::backup::Status::of(&claim.tree());
+    let backup = match objects::volumes::backup::Status::of(&claim.tree()) {
+        Ok(backup) => backup,
+        Err(why) => return Summary::of(Tone::Bad, "Backup failed", &why.to_string()),
+    };
     match claim.status().phase().as_str() {
         "Bound" if !backup.error.is_empty() => Summary::of(Tone::Bad, "Backup failed", &backup.error),
         "Bound" if !backup.check_error.is_empty() => Summary::of(Tone::Bad, "Backup check failed", &backup.check_error),

@@ -83,8 +83,9 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
         |claim: &&std::sync::Arc<objects::Record>| claim.annotation(objects::volumes::backup::SECRET).is_some();
     for record in view.list(objects::registry::PERSISTENT_VOLUME_CLAIM, "", None).filter(may_have_backups) {
         let claim = record.value();
-        let status = objects::volumes::backup::Status::of(&claim);
-        if status.checked_ms.is_some() {
+        if let Ok(status) = objects::volumes::backup::Status::of(&claim)
+            && status.checked_ms.is_some()
+        {
             scrape.add(
                 "balsa_volume_backup_check_failed",
                 "Whether the last check of a claim's repository failed.",

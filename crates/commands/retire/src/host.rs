@@ -71,10 +71,15 @@ fn allows(volume: &Value, node: &Value) -> bool {
     terms.iter().any(|term| NodeTerm::of(&term.tree()).matches(Object::of(node).name(), &labels(node)))
 }
 
+pub(crate) fn move_of(volume: &Value) -> Result<Option<Move>> {
+    let volume = Object::of(volume);
+    Move::of(volume).map_err(|why| anyhow::anyhow!("volume {}: {why}", volume.name()))
+}
+
 fn role(api: &Api, volume: &Value) -> Result<Role> {
     let spec = PersistentVolume::of(volume).spec();
     let name = Name { namespace: spec.claim_ref().namespace().into(), name: spec.claim_ref().name().into() };
-    if let Some(moving) = Move::of(Object::of(volume)) {
+    if let Some(moving) = move_of(volume)? {
         return Ok(if matches!(moving.phase, Phase::Switched | Phase::Kept) {
             Role::Disposable
         } else {
@@ -117,14 +122,18 @@ pub(crate) fn volumes(api: &Api, name: &str) -> Result<Vec<Volume>> {
     Ok(found)
 }
 
-fn old_copies(volumes: &[Value], node: &str) -> BTreeMap<Name, String> {
-    let describe = |volume: &Value| {
-        let moving = Move::of(Object::of(volume)).filter(|moving| moving.phase == Phase::Kept && moving.to == node)?;
+fn old_copies(volumes: &[Value], node: &str) -> Result<BTreeMap<Name, String>> {
+    let mut copies = BTreeMap::new();
+    for volume in volumes {
+        let Some(moving) = move_of(volume)? else { continue };
+        if moving.phase != Phase::Kept || moving.to != node {
+            continue;
+        }
         let (claim, name) = (PersistentVolume::of(volume).spec().claim_ref(), Object::of(volume).name());
         let text = format!("the old copy {name} of {} on node {}", Timestamp(moving.since_ms).rfc3339(), moving.from);
-        Some((Name { namespace: claim.namespace().into(), name: claim.name().into() }, text))
-    };
-    volumes.iter().filter_map(describe).collect()
+        copies.insert(Name { namespace: claim.namespace().into(), name: claim.name().into() }, text);
+    }
+    Ok(copies)
 }
 
 fn snapshots(api: &Api, node: &str) -> Result<Vec<Name>> {
@@ -184,7 +193,7 @@ impl Host {
             node: node.cloned(),
             master: master.cloned(),
             other_nodes: nodes.iter().filter(|node| is_usable(node)).cloned().collect(),
-            old_copies: old_copies(&api.list(&inventory::resource("PersistentVolume"))?, name),
+            old_copies: old_copies(&api.list(&inventory::resource("PersistentVolume"))?, name)?,
             volumes: volumes(api, name)?,
             pods: api.pods_on(name)?,
             budgets: api.list(&inventory::resource("PodDisruptionBudget"))?,

@@ -113,7 +113,8 @@ impl Plan {
         now: Timestamp,
         predict: impl Fn(&Name) -> Result<MovePlan>,
     ) -> Result<()> {
-        let (name, status) = (Name::of(claim), backup::Status::of(claim));
+        let name = Name::of(claim);
+        let status = backup::Status::of(claim).map_err(|why| anyhow::anyhow!("claim {name}: {why}"))?;
         if let Some(moving) = moves::Status::of(Object::of(claim)).filter(|moving| moving.phase == Stage::Switching)
             && !matches!(Request::of(Object::of(claim)), Some(Request::Restore(_)))
         {

@@ -6,7 +6,7 @@ use crate::plan::Plan;
 use crate::{Args, Membership, drain, volume};
 use anyhow::{Result, bail, ensure};
 use cli_support::{connection, eprintln, println};
-use moves::{Move, Request};
+use moves::Request;
 use objects::json;
 use objects::views::{Object, VolumeAttachment};
 use std::time::{Duration, Instant};
@@ -74,11 +74,13 @@ impl Steps<'_> {
 
     /// Whether the worker has set its old copies aside, and its CSI volumes are detached.
     fn is_clean(&self) -> Result<bool> {
-        let is_set_aside =
-            |volume: &host::Volume| Move::of(Object::of(&volume.object)).is_none_or(|moving| moving.is_set_aside);
+        for volume in host::volumes(self.api, &self.host.name)? {
+            if host::move_of(&volume.object)?.is_some_and(|moving| !moving.is_set_aside) {
+                return Ok(false);
+            }
+        }
         let attachments = self.api.list(&inventory::resource("VolumeAttachment"))?;
-        Ok(host::volumes(self.api, &self.host.name)?.iter().all(is_set_aside)
-            && attachments.iter().all(|one| VolumeAttachment::of(one).spec().node_name() != self.host.name))
+        Ok(attachments.iter().all(|one| VolumeAttachment::of(one).spec().node_name() != self.host.name))
     }
 
     fn empty_node(&self) -> Result<()> {

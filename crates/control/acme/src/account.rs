@@ -65,7 +65,10 @@ async fn read_or_create(
     let owner = owner(&shared.writer.front.store.view(), namespace).context("the namespace has been deleted")?;
     let key = key_of(issuer, &owner);
     let stored = shared.writer.front.store.view().get(&key).and_then(|one| decoded(one.view(), CREDENTIALS));
-    if let Some(credentials) = stored.and_then(|json| serde_json::from_slice::<AccountCredentials>(&json).ok()) {
+    if let Some(json) = stored {
+        let credentials: AccountCredentials = serde_json::from_slice(&json).with_context(|| {
+            format!("the Secret {}/{} is damaged; delete it to create a new account", key.namespace, key.name)
+        })?;
         drop(alone);
         return builder.from_credentials(credentials).await.context("cannot read acmeDirectory");
     }

@@ -13,6 +13,8 @@ mod writes;
 use controllers::Action;
 use group::Group;
 use moves::{Move, Phase, Request};
+use objects::stored::Unreadable;
+use objects::views::PersistentVolume;
 use objects::volumes::moves::is_moving;
 use objects::{Event, Key, KindId, Record, Revision, Timestamp, registry};
 use scheduler::{Model, Relocation};
@@ -34,6 +36,8 @@ pub struct Mover {
     turns: start::Turns,
     /// Only while a move is requested.
     model: Option<Model>,
+    /// The revisions of the unreadable records that have had their Event.
+    reported: BTreeSet<Revision>,
 }
 
 #[derive(Default)]
@@ -93,6 +97,14 @@ fn is_indexed(record: &Record) -> bool {
     record.annotation(moves::RECORD).is_some() || is_moving(record.view())
 }
 
+fn namespace_of(volume: &Record) -> &str {
+    volume.view::<PersistentVolume>().spec().claim_ref().namespace()
+}
+
+fn unreadable<'a>(volumes: &[&'a Arc<Record>]) -> Vec<(&'a Arc<Record>, Unreadable)> {
+    volumes.iter().filter_map(|copy| Some((*copy, Move::of(copy.view()).err()?))).collect()
+}
+
 impl Mover {
     /// Updates the indexes. Returns whether `round` can have anything to do.
     pub fn sync(&mut self, view: &View) -> bool {
@@ -119,12 +131,22 @@ impl Mover {
     pub fn round(&mut self, view: &View, now: Timestamp) -> Round {
         self.sync(view);
         let records = self.indexed.iter().filter_map(|key| view.get(key));
-        let (volumes, requests): (Vec<_>, Vec<_>) =
+        let (mut volumes, mut requests): (Vec<_>, Vec<_>) =
             records.partition(|one| one.key.kind == registry::PERSISTENT_VOLUME);
-        let copies = volumes.iter().filter_map(|copy| Some((*copy, Move::of(copy.view())?)));
+        // An unreadable record can belong to any group of its namespace, so every move and hold there stays as it is.
+        let unreadable = unreadable(&volumes);
+        let halted = BTreeSet::from_iter(unreadable.iter().map(|(copy, _)| namespace_of(copy)));
+        volumes.retain(|volume| !halted.contains(namespace_of(volume)));
+        requests.retain(|claim| !halted.contains(claim.key.namespace.as_str()));
+        let copies = volumes.iter().filter_map(|copy| Some((*copy, Move::of(copy.view()).ok()??)));
         let (old, running): (Vec<_>, Vec<_>) = copies.partition(|(_, moving)| moving.phase == Phase::Kept);
         let groups = Group::all(running, view);
         let mut context = Context { view, now, model: &mut self.model, groups: &groups, round: Round::default() };
+        for (copy, why) in unreadable.iter().filter(|(copy, _)| !self.reported.contains(&copy.header.revision)) {
+            let message = format!("No volume of namespace {} is moved or released: {why}", namespace_of(copy));
+            context.tell(copy, Event::warning("MoveUnreadable", message));
+        }
+        self.reported = unreadable.iter().map(|(copy, _)| copy.header.revision).collect();
         for group in &groups {
             context.contained(|context| group.advance(context));
         }

@@ -136,7 +136,7 @@ impl Cluster {
     fn copies(&self) -> Vec<(String, Move)> {
         let view = self.view();
         view.list(VOLUME, "", None)
-            .filter_map(|copy| Some((copy.key.name.to_string(), Move::of(copy.view())?)))
+            .filter_map(|copy| Some((copy.key.name.to_string(), Move::of(copy.view()).unwrap()?)))
             .collect()
     }
 
@@ -205,6 +205,23 @@ fn the_claims_of_a_pod_are_held_and_switched_together_and_the_old_copies_stay_fo
     assert_eq!(cluster.settle().discarded(), [""; 0], "they may be the last copies");
     cluster.put(registry::NODE, "b", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
     assert_eq!(cluster.settle().discarded(), ["a", "a"]);
+}
+
+#[test]
+fn an_unreadable_record_keeps_the_holds_of_its_group() {
+    let mut cluster = with_database();
+    cluster.annotate("data", TO, Some("b")).report(|moving| moving.is_copied = true);
+    let (name, moving) = cluster.copies().remove(0);
+    let with_record = |record: String| json!({"metadata": {"annotations": {moves::RECORD: record}}});
+    cluster.put(VOLUME, &name, with_record(json!(moving).to_string().replace("nStops", "stops")));
+    let round = cluster.mover.round(&cluster.view(), cluster.now);
+    assert_eq!(Vec::from_iter(round.actions.iter().map(Action::kind)), [registry::EVENT]);
+    assert!(cluster.mover.round(&cluster.view(), cluster.now).actions.is_empty(), "it is reported once");
+    cluster.settle();
+    assert_eq!([cluster.place("data"), cluster.place("log")], [("a".into(), true), ("a".into(), true)]);
+
+    cluster.put(VOLUME, &name, with_record(json!(moving).to_string()));
+    assert_eq!(cluster.complete().place("data"), ("b".into(), false));
 }
 
 #[test]

@@ -65,7 +65,7 @@ pub(crate) fn new_copy(member: Member, moving: &Move) -> Value {
     moving.store(&mut copy);
     if moving.request.is_restore() {
         let claim = format!("{}/{}", member.claim.key.namespace, member.claim.key.name);
-        let source = json!(Source::Backup { claim, id: member.backup() }).to_string();
+        let source = json!(Source::Backup { claim, id: member.backup().ok().flatten() }).to_string();
         Object::edit(&mut copy).metadata().annotations().insert(SOURCE, source);
         Object::edit(&mut copy).metadata().annotations().insert(JOB_NODE, moving.to.as_str());
         Object::edit(&mut copy).metadata().labels().insert(JOB, "create");

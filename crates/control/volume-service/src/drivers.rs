@@ -11,8 +11,8 @@ const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 fn update_node(node: &Record, driver: &str, info: Option<&NodeInfo>) -> Result<Value, String> {
     let mut object = node.value();
-    let mut ids: Texts =
-        object.annotation(NODE_IDS).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+    let stored = objects::stored::parse(NODE_IDS, object.annotation(NODE_IDS)).map_err(|why| why.to_string())?;
+    let mut ids: Texts = stored.unwrap_or_default();
     ids.remove(driver);
     if let Some(info) = info {
         let mut errors = FieldErrors::default();

@@ -118,7 +118,8 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
                     PersistentVolumeClaim::of(&object).spec().volume_name(),
                 ))?
                 .value();
-            let work = Work::Backup { started_ms: Status::of(&object).started_ms, keep: Policy::of(&object)?.keep };
+            // The controller reports an unreadable status.
+            let work = Work::Backup { started_ms: Status::of(&object).ok()?.started_ms, keep: Policy::of(&object)?.keep };
             if PersistentVolume::of(&volume).spec().claim_ref().uid() == record.header.uid {
                 Some(on_volume(PersistentVolume::of(&volume), work))
             } else {
@@ -200,12 +201,16 @@ fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result
     let claim = claim_of(changes.view, subject).ok_or("the claim was deleted")?;
     if let Work::Backup { .. } = job.work {
         let mut object = claim.value();
-        Status { percent, ..Status::of(&object) }.store(&mut object);
+        Status { percent, ..status_of(&object)? }.store(&mut object);
         changes.update(claim, object);
     } else {
         changes.tell(claim, Event::normal("Restoring", format!("Restored {}%", percent / 10 * 10)));
     }
     Ok(())
+}
+
+pub(crate) fn status_of(claim: &objects::Value) -> Result<Status, Error> {
+    Status::of(claim).map_err(|why| Error::Rejected(why.to_string()))
 }
 
 fn shortened(message: &str) -> String {
@@ -229,9 +234,9 @@ fn completed(mut status: Status, outcome: &Outcome) -> Status {
     Status { percent: 100, succeeded_ms: status.started_ms, id, error: String::new(), repository, ..status }
 }
 
-fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome, String>) {
+fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome, String>) -> Result<(), Error> {
     let mut object = claim.value();
-    let status = Status::of(&object);
+    let status = status_of(&object)?;
     let status = match result {
         Ok(outcome @ Outcome { id, bytes, warning, check, .. }) => {
             let message = format!("Backup {id} of {} MiB is complete. {warning}", bytes >> 20);
@@ -255,6 +260,7 @@ fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome,
     status.store(&mut object);
     Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
     changes.update(claim, object);
+    Ok(())
 }
 
 /// A job that has failed stays due, except for a backup.
@@ -279,7 +285,7 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
                 outcome.repository = backup::repository_id(&credentials);
             }
             repositories::end_turn(changes, job);
-            finish_backup(changes, record, &result);
+            finish_backup(changes, record, &result)?;
         }
         (Work::Release { .. }, Ok(_)) => {
             let mut holders = holders::of(&object).map_err(|error| error.to_string())?;

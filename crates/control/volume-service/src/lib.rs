@@ -110,7 +110,7 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
             transact(front, |changes| grants::refresh(changes, node, &volume)).await.map(|grant| json!(grant))
         }
         Call::FindUnlisted(handles) => {
-            transact(front, |changes| Ok(json!(transfers::unlisted(changes.view, node, &handles)))).await
+            transact(front, |changes| Ok(json!(transfers::unlisted(changes.view, node, &handles)?))).await
         }
         Call::Expanded(volume, size) => {
             transact(front, |changes| grants::expanded(changes, node, &volume, &size)).await.map(Value::from)

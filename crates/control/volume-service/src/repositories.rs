@@ -3,7 +3,7 @@
 use crate::jobs::{claim_of, subject};
 use crate::{Changes, secret};
 use objects::views::Lease;
-use objects::volumes::backup::{self, Status};
+use objects::volumes::backup;
 use objects::volumes::protocol::Texts;
 use objects::{Key, Record, Timestamp, ValueExt, json, registry};
 use state::{Op, View};
@@ -46,7 +46,7 @@ fn is_held_by(lease: &Record, job: &Job) -> bool {
 pub(crate) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<bool, Error> {
     let (view, now, namespace) = (changes.view, changes.front.now(), job.subject.namespace.as_str());
     let repository = backup::repository_id(&credentials(view, node, job)?);
-    if Status::of(&subject(view, node, job)?.value()).has_backup_in(&repository) {
+    if crate::jobs::status_of(&subject(view, node, job)?.value())?.has_backup_in(&repository) {
         return Err(Error::Rejected(format!(
             "the repository is missing, but this claim has had a backup; correct the Secret or restore the repository, \
              or remove the annotation {} to start a new one",

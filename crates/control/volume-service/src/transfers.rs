@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use volume_protocol::{Error, FirstPass, Job, TRANSFER_STREAM, Transfer, VolumeUse, Work};
 
+/// An unreadable record gives no worker a job, and is never rewritten. The mover reports it.
 pub(crate) fn record_of(record: &Record) -> Option<Move> {
-    if record.key.kind == registry::PERSISTENT_VOLUME { Move::of(record.view()) } else { None }
+    if record.key.kind == registry::PERSISTENT_VOLUME { Move::of(record.view()).ok()? } else { None }
 }
 
 /// The handle of the data that the job starts from, and its work.
@@ -93,18 +94,19 @@ pub fn call_to_sender(view: &View, node: &str, job: protos::dispatch::VolumeJob)
 }
 
 /// The handles that neither a PersistentVolume of the node nor a move from it or to it has.
-pub(crate) fn unlisted<'a>(view: &View, node: &str, handles: &'a [String]) -> Vec<&'a String> {
+pub(crate) fn unlisted<'a>(view: &View, node: &str, handles: &'a [String]) -> Result<Vec<&'a String>, String> {
     let mut listed = BTreeSet::new();
     for volume in view.list(registry::PERSISTENT_VOLUME, "", None) {
         let own = volume.view::<PersistentVolume>().spec().csi().volume_handle();
         if volume.annotation(SELECTED_NODE) == Some(node) {
             listed.insert(own.to_string());
         }
-        if let Some(moving) = record_of(volume).filter(|moving| !moving.is_set_aside && !moving.request.is_restore())
+        let moving = Move::of(volume.view()).map_err(|why| format!("volume {}: {why}", volume.key.name))?;
+        if let Some(moving) = moving.filter(|moving| !moving.is_set_aside && !moving.request.is_restore())
             && (moving.from == node || moving.to == node)
         {
             listed.extend([own.to_string(), moving.handle]);
         }
     }
-    handles.iter().filter(|handle| !listed.contains(*handle)).collect()
+    Ok(handles.iter().filter(|handle| !listed.contains(*handle)).collect())
 }

@@ -15,6 +15,7 @@ pub mod inherited;
 pub mod mounts;
 mod process;
 pub mod process_id;
+mod records;
 pub mod reference;
 pub mod shim;
 pub mod statistics;
@@ -23,6 +24,7 @@ mod tests;
 pub mod tree;
 
 pub use process::ProcessRuntime;
+pub use records::unsynced_record;
 
 pub use host_os::files;
 

@@ -55,7 +55,7 @@ fn save<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
 /// `None` if the record is absent, or if a power failure has left it incomplete.
 fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, Error> {
     match std::fs::read(path) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+        Ok(bytes) => crate::unsynced_record(&bytes).map_err(Error::io("reading", path)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::io("reading", path)(error)),
     }

@@ -2,6 +2,7 @@
 
 use super::protocol::{Source, Texts};
 use crate::schedule::Schedule;
+use crate::stored::{self, Unreadable};
 use crate::views::PersistentVolumeClaim;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use serde::{Deserialize, Serialize};
@@ -85,17 +86,13 @@ impl Status {
         !self.id.is_empty() && (self.repository.is_empty() || self.repository == repository_id)
     }
 
-    pub fn of(claim: &Value) -> Status {
-        claim.annotation(STATUS).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    /// A claim that has had no backup has the default status.
+    pub fn of(claim: &Value) -> Result<Status, Unreadable> {
+        Ok(stored::parse(STATUS, claim.annotation(STATUS))?.unwrap_or_default())
     }
 
     pub fn store(&self, claim: &mut Value) {
         PersistentVolumeClaim::edit(claim).metadata().annotations().insert(STATUS, json!(self).to_string());
-    }
-
-    /// The time from which the schedule counts.
-    fn since(&self, claim: PersistentVolumeClaim) -> Timestamp {
-        Timestamp(self.succeeded_ms).max(claim.metadata().creation_timestamp().unwrap_or_default())
     }
 }
 
@@ -134,14 +131,17 @@ impl Policy {
         Policy::read(claim, &mut FieldErrors::default())
     }
 
-    /// The first scheduled time after the last successful backup.
+    /// The first scheduled time after the last successful backup. An unreadable status proves no backup.
     pub fn due_at(&self, claim: &Value) -> Option<Timestamp> {
-        self.schedule.as_ref()?.next(Status::of(claim).since(PersistentVolumeClaim::of(claim)))
+        let created = PersistentVolumeClaim::of(claim).metadata().creation_timestamp().unwrap_or_default();
+        let succeeded = Status::of(claim).map_or(created, |status| Timestamp(status.succeeded_ms));
+        self.schedule.as_ref()?.next(succeeded.max(created))
     }
 
     /// Whether the running backup must check its repository. After a failed check, every backup does.
     pub fn is_check_due(&self, claim: &Value) -> bool {
-        let (Some(schedule), status) = (&self.check_schedule, Status::of(claim)) else { return false };
+        let Some(schedule) = &self.check_schedule else { return false };
+        let Ok(status) = Status::of(claim) else { return true };
         let created = PersistentVolumeClaim::of(claim).metadata().creation_timestamp().unwrap_or_default();
         let (last, started) = (status.checked_ms.map_or(created, Timestamp), Timestamp(status.started_ms));
         // A check in the future was made while a clock was ahead.

@@ -68,7 +68,7 @@ fn place_of(sources: &Sources, volume: Volume) -> Option<Place> {
 fn read(dir: &Path) -> io::Result<Option<Record>> {
     match std::fs::read(dir.join(RECORD)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(serde_json::from_slice(&read?).ok()),
+        read => runtime::unsynced_record(&read?),
     }
 }
 

@@ -69,7 +69,6 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key).filter(|record| may_opt_in(record)) else { return plan };
     let (mut object, claim) = (record.value(), Claim::of(record));
     let policy = if claim.is_bound && !claim.is_deleting { Policy::of(&object) } else { None };
-    let mut status = Status::of(&object);
     let is_running = object.label(JOB).is_some();
     let Some(policy) = policy else {
         if is_running {
@@ -81,6 +80,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if let Some(overdue_at) = policy.overdue_at(&object) {
         report_overdue(record, overdue_at, context, &mut plan);
     }
+    let mut status = match Status::of(&object) {
+        Ok(status) => status,
+        Err(why) => {
+            plan.tell(record, COMPONENT, Event::warning("BackupFailed", why.to_string()), context);
+            plan.wake_after(RETRY_MS);
+            return plan;
+        }
+    };
     if is_running {
         if !is_usable(object.annotation(JOB_NODE).unwrap_or(""), view) {
             status.error = "the node became unavailable during the backup".into();

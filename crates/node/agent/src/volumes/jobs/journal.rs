@@ -68,13 +68,13 @@ impl Journal {
         self.directory.join(format!("{}.json", self.name))
     }
 
-    /// Damaged contents count as no guards. The worker's start thaws every volume, and the sweep finds the rest without
+    /// A torn file counts as no guards. The worker's start thaws every volume, and the sweep finds the rest without
     /// the journal. This blocks.
     pub(super) fn read(&self) -> io::Result<Entry> {
         match std::fs::read(self.entry_path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Entry::default()),
-            read => Ok(serde_json::from_slice(&read?).unwrap_or_else(|error| {
-                tracing::warn!(%error, job = self.name, "the journal of a volume job is damaged");
+            read => Ok(runtime::unsynced_record(&read?)?.unwrap_or_else(|| {
+                tracing::warn!(job = self.name, "the journal of a volume job is damaged");
                 Entry::default()
             })),
         }
