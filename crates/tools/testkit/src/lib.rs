@@ -1,11 +1,13 @@
 //! What tests of several crates share: saying that they are skipped, so that a skip is never silent.
 
 mod driver;
+mod eventually;
 pub mod faults;
 mod logs;
 mod shown;
 
 pub use driver::{balsa, holds_within, output, poll, run};
+pub use eventually::{Observation, eventually};
 pub use logs::{copy_logs, keep_logs_on_failure};
 pub use shown::missing_line;
 use std::io::Write;
