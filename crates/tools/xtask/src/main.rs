@@ -19,6 +19,7 @@ mod fields;
 mod guide;
 mod idle;
 mod images;
+mod jemalloc;
 mod kills;
 mod lint;
 mod moves;
@@ -137,9 +138,10 @@ cargo xtask package [--arch arm64]
 cargo xtask build           the release binary, with RocksDB from the cache
 
 The demo and the tests link conda-forge's RocksDB if micromamba is installed.
-Otherwise, they compile it once. Packages and benchmarks compile their own,
-also once. If ROCKSDB_LIB_DIR is set, the library in that directory is linked
-instead: the shared one, or the static one if ROCKSDB_STATIC is set.";
+Otherwise, they compile it once. They link the distribution's jemalloc if
+libjemalloc-dev is installed. Packages and benchmarks compile their own of both.
+If ROCKSDB_LIB_DIR is set, the library in that directory is linked instead: the
+shared one, or the static one if ROCKSDB_STATIC is set.";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -219,7 +221,7 @@ pub(crate) fn step(what: &str, about: &str, command: &mut Command) -> Result<()>
 /// cargo, told where the prebuilt RocksDB is.
 pub(crate) fn cargo(setup: &setup::Setup) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    setup.link_rocksdb(&mut command);
+    setup.link_libraries(&mut command);
     command
 }
 

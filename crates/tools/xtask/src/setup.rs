@@ -1,6 +1,6 @@
 //! Installs what is needed besides the Rust toolchain: packages of the distribution, and programs from conda-forge.
 
-use crate::{rocksdb, step};
+use crate::{jemalloc, rocksdb, step};
 use anyhow::{Context, Result, bail};
 use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
@@ -22,25 +22,30 @@ pub(crate) enum Purpose {
 
 pub(crate) struct Setup {
     pub(crate) rocksdb: rocksdb::Library,
+    /// Without it, Cargo compiles jemalloc.
+    jemalloc: Option<PathBuf>,
 }
 
 impl Setup {
-    /// Passes the location of the prebuilt RocksDB to a command that runs Cargo.
-    pub(crate) fn link_rocksdb(&self, command: &mut Command) {
+    /// Passes the locations of the prebuilt RocksDB and jemalloc to a command that runs Cargo.
+    pub(crate) fn link_libraries(&self, command: &mut Command) {
         self.rocksdb.link(command);
+        if let Some(archive) = &self.jemalloc {
+            command.env("JEMALLOC_OVERRIDE", archive);
+        }
     }
 }
 
 /// Prepares the build of a package or a benchmark, which links the RocksDB that users get.
 pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     packages(purpose)?;
-    Ok(Setup { rocksdb: rocksdb::for_distribution()? })
+    Ok(Setup { rocksdb: rocksdb::for_distribution()?, jemalloc: None })
 }
 
 /// Prepares a build that runs only on this host, such as that of the demo or the tests.
 pub(crate) fn prepare_local(purpose: Purpose) -> Result<Setup> {
     packages(purpose)?;
-    Ok(Setup { rocksdb: rocksdb::for_this_host()? })
+    Ok(Setup { rocksdb: rocksdb::for_this_host()?, jemalloc: jemalloc::for_this_host()? })
 }
 
 /// Installs the packages of a cross build or a benchmark, each given with a program that it contains.
@@ -108,10 +113,11 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 31] = [
+    let table: [(Purpose, bool, &[&str]); 32] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
+        (Purpose::Run, jemalloc::installed().is_some(), &["libjemalloc-dev"]),
         (Purpose::Run, exists("runc"), &["runc"]),
         (Purpose::Run, exists("crun"), &["crun"]),
         (Purpose::Run, has_cni(), &["containernetworking-plugins"]),

@@ -204,7 +204,7 @@ impl Runner {
 
     fn run(&self, stage: &Stage, filter: &[String]) -> Result<()> {
         let mut command = Command::new(&self.nextest);
-        self.setup.link_rocksdb(&mut command);
+        self.setup.link_libraries(&mut command);
         command.args(["nextest", "run", "--profile", stage.profile]).args(TARGETS);
         if let Some(filterset) = &stage.filterset {
             command.args(["--filterset", filterset]);
