@@ -155,12 +155,8 @@ async fn send(rest: &Arc<Rest>, (method, path, content_type, body): Input) -> (u
 }
 
 async fn cluster() -> Arc<Rest> {
-    let front = Front::new(
-        store::MemoryProposer::store_at(state::FEATURE_LEVEL),
-        Arc::new(front::workers::NoWorkers),
-        Arc::new(|| Timestamp(0)),
-        1,
-    );
+    let front =
+        Front::new(store::MemoryProposer::store(), Arc::new(front::workers::NoWorkers), Arc::new(|| Timestamp(0)), 1);
     let rest =
         Arc::new(Rest { front, address: String::new(), ready: Arc::new(|| true), metrics: Arc::new(String::new) });
     let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string", "maxLength": 99}, "n": {"type": "integer", "default": 1}}});

@@ -37,7 +37,6 @@ const NOW: Timestamp = Timestamp(1_700_000_000_000);
 impl Cluster {
     fn new() -> Cluster {
         let mut state = State::new();
-        state.raise(state::FEATURE_LEVEL);
         let namespace = json!({"metadata": {"name": "default", "uid": "ns"}});
         let key = Key::new(registry::NAMESPACE, "", "default");
         let op = Op::Create { key, object: objects::record::encode(&namespace) };

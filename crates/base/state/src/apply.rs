@@ -39,8 +39,13 @@ pub struct Applied {
 }
 
 impl State {
-    /// An empty cluster, of the first feature level: its first membership raises it.
+    /// An empty cluster at this build's feature level.
     pub fn new() -> State {
+        State { feature_level: crate::FEATURE_LEVEL, ..State::default() }
+    }
+
+    /// What a master has before the first entry of its log. That entry, a membership, sets the feature level.
+    pub fn before_first_entry() -> State {
         State { feature_level: 1, ..State::default() }
     }
 

@@ -95,7 +95,8 @@ fn read_origins(claim: &Value) -> Result<Vec<Origin>, objects::stored::Unreadabl
 /// Fails if it is unknown which mount a claim belongs to, because that mount would get a new, empty claim.
 pub(crate) fn check_origins(namespace: &str, cluster: &Inventory) -> anyhow::Result<()> {
     for claim in cluster.all("PersistentVolumeClaim", namespace) {
-        read_origins(claim).map_err(|why| anyhow::anyhow!("claim {}: {why}", PersistentVolumeClaim::of(claim).name()))?;
+        read_origins(claim)
+            .map_err(|why| anyhow::anyhow!("claim {}: {why}", PersistentVolumeClaim::of(claim).name()))?;
     }
     Ok(())
 }

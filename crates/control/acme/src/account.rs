@@ -95,7 +95,7 @@ mod tests {
             object.default_to("metadata.uid", key.name.as_str());
             Op::Create { key, object: objects::record::encode(&object) }
         };
-        let mut state = State::default();
+        let mut state = State::new();
         state.apply(
             LeaderId { term: 1, node: 1 },
             &Txn { ops: objects.into_iter().map(create).collect(), ..Txn::default() },

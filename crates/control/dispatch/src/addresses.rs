@@ -275,7 +275,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_cluster_uses_every_piece_once_and_a_node_keeps_its_own() {
-        let store = store::MemoryProposer::store_at(2);
+        let store = store::MemoryProposer::store();
         let front = Front::new(
             store,
             std::sync::Arc::new(front::workers::NoWorkers),

@@ -108,7 +108,6 @@ fn a_worker_gets_a_pushed_name_as_a_name_of_the_built_in_registry() {
 #[test]
 fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
     let mut cluster = Cluster::default();
-    cluster.0.raise(4);
     let map = |name: &str| Key::new(registry::CONFIG_MAP, "default", name);
     let volumes = ["a", "b", "c"].map(|name| json!({"name": name, "configMap": {"name": name}}));
     for name in ["a", "b", "c"] {
@@ -142,7 +141,6 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
 fn a_password_file_of_many_ingresses_has_one_entry_unless_a_worker_is_older() {
     use base64::Engine;
     let (mut cluster, mut feed) = (Cluster::default(), crate::feed::Feed::default());
-    cluster.0.raise(4);
     let file: String = (0..100).map(|i| format!("u{i}:{{PLAIN}}planted\n")).collect();
     let data = json!({"auth": base64::engine::general_purpose::STANDARD.encode(file)});
     cluster.put(Key::new(registry::SECRET, "default", "s"), json!({"data": data}));

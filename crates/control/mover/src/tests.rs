@@ -35,7 +35,6 @@ impl Cluster {
     fn new() -> Cluster {
         let mut cluster =
             Cluster { state: State::new(), mover: Mover::default(), now: Timestamp(1 << 40), evicted: Vec::new() };
-        cluster.state.raise(moves::SINCE);
         for (name, sized) in [("a", "10Gi"), ("b", "9Gi"), ("c", "3Gi")] {
             let metadata = json!({"annotations": {"balsa.dev/capabilities": moves::CAPABILITY}, "labels": {"fast": (name == "c").to_string()}});
             let status = json!({

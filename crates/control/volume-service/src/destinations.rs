@@ -221,8 +221,7 @@ mod tests {
             }
             Op::Create { key: Key::new(kind, namespace, name), object: objects::record::encode(&object) }
         };
-        let mut state = State::default();
-        state.raise(4);
+        let mut state = State::new();
         state.apply(LeaderId { term: 1, node: 1 }, &Txn { ops: objects.map(create).into(), ..Txn::default() });
         View::new(state)
     }

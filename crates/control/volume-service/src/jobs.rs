@@ -119,7 +119,8 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
                 ))?
                 .value();
             // The controller reports an unreadable status.
-            let work = Work::Backup { started_ms: Status::of(&object).ok()?.started_ms, keep: Policy::of(&object)?.keep };
+            let work =
+                Work::Backup { started_ms: Status::of(&object).ok()?.started_ms, keep: Policy::of(&object)?.keep };
             if PersistentVolume::of(&volume).spec().claim_ref().uid() == record.header.uid {
                 Some(on_volume(PersistentVolume::of(&volume), work))
             } else {
@@ -355,7 +356,7 @@ mod tests {
                 });
                 let key = Key::new(registry::PERSISTENT_VOLUME, "", "v");
                 let record = Record::restore(key, Revision(1), volume.to_string().into()).unwrap();
-                let view = View::new(state::State::default());
+                let view = View::new(state::State::new());
                 assert_eq!(job_of(&view, &record, "a").is_some(), is_due, "{volume}");
                 assert_eq!(job_of(&view, &record, "b"), None);
             }

@@ -125,7 +125,7 @@ mod tests {
     /// What a master that starts with entry `from` knows after entry `last`: entry `odd` is another one here. Each third
     /// entry replaces an object, each fifth deletes one.
     fn applied(from: u64, last: u64, odd: u64) -> Hashes {
-        let (mut state, mut hashing) = (State::new(), Hashing::default());
+        let (mut state, mut hashing) = (State::before_first_entry(), Hashing::default());
         for index in 1..=last {
             let key = |index: u64| Key::new(registry::NODE, "", &format!("n{index}"));
             let object = record::encode(&json!({"metadata": {"name": "n"}, "spec": {"odd": index == odd}}));

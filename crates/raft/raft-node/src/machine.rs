@@ -96,7 +96,7 @@ impl Machine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let Some(meta) = meta else {
-            return Ok((None, StoredMembership::default(), State::new()));
+            return Ok((None, StoredMembership::default(), State::before_first_entry()));
         };
         let head = disk.get(disk::CHECKPOINT_HEAD)?.unwrap_or_default();
         let mut state = snapshot::Assembly::begin(&head, knows).map_err(invalid)?;
@@ -339,7 +339,7 @@ mod tests {
     use state::{FEATURE_LEVEL, Op, Txn};
 
     fn state_of(names: &[&str]) -> State {
-        let mut state = State::new();
+        let mut state = State::before_first_entry();
         let object = |name: &&str| {
             let object = objects::json!({"metadata": {"name": name}});
             Op::Create { key: Key::new(registry::NODE, "", name), object: objects::record::encode(&object) }

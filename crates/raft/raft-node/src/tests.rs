@@ -364,7 +364,7 @@ async fn a_log_goes_on_behind_a_snapshot_that_it_does_not_know_of() {
     let last_membership = StoredMembership::new(Some(id(50)), group);
     let meta = SnapshotMeta { last_log_id: Some(id(100)), last_membership };
     let mut machine = Machine::open(disk.clone(), 1).unwrap();
-    machine.install_snapshot(&meta, state::State::new()).await.unwrap();
+    machine.install_snapshot(&meta, state::State::before_first_entry()).await.unwrap();
     for _ in 0..2 {
         let node = boot(disk.clone()).await;
         leading_term(&node).await;
@@ -380,7 +380,7 @@ async fn a_founded_group_leads_and_ends_a_change_that_was_begun() {
     use crate::{Founding, read_remains};
     use objects::Revision;
     use state::{LeaderId, Op, State, Txn, snapshot};
-    let mut state = State::new();
+    let mut state = State::before_first_entry();
     let key = Key::new(registry::CONFIG_MAP, "default", "a");
     let object = record::encode(&json!({"metadata": {"name": "a", "namespace": "default"}}));
     state.apply(LeaderId::default(), &Txn { ops: vec![Op::Create { key: key.clone(), object }], ..Txn::default() });
@@ -440,7 +440,7 @@ async fn a_newer_build_raises_the_feature_level_and_an_older_one_stops() {
 #[tokio::test(start_paused = true)]
 async fn an_older_build_that_is_sent_a_newer_state_stops() {
     let node = boot_as(Arc::new(MemoryDisk::default()), 1).await.unwrap();
-    let mut newer = state::State::new();
+    let mut newer = state::State::before_first_entry();
     newer.raise(2);
     let meta = crate::types::SnapshotMeta::default();
     let snapshot = PeerRequest::Snapshot {
@@ -464,7 +464,7 @@ async fn a_snapshot_of_a_later_term_than_its_leader_is_refused() {
             last_log_id: Some(LogId { leader_id: LeaderId { term, node_id: 2 }, index: 30 }),
             ..SnapshotMeta::default()
         }),
-        data: state::snapshot::encode(&state::State::new()).into(),
+        data: state::snapshot::encode(&state::State::before_first_entry()).into(),
     };
     assert!(matches!(node.handle(of(10)).await, Err(Error::Refused(_))));
     assert!(matches!(node.handle(of(9)).await, Ok(PeerReply::Snapshot(_))), "its core is there");
@@ -662,7 +662,7 @@ async fn a_snapshot_is_acknowledged_once_the_disk_has_what_it_holds() {
         to: pb::To { cluster_id: "test".into(), node_id: 2 },
         vote: crate::codec::vote_to_pb(&Vote { leader_id, committed: true }),
         meta: crate::codec::meta_to_bytes(&meta),
-        data: state::snapshot::encode(&state::State::new()).into(),
+        data: state::snapshot::encode(&state::State::before_first_entry()).into(),
     };
     let node = group.node(2);
     let answer = tokio::spawn(async move { node.handle(snapshot).await });

@@ -16,14 +16,7 @@ const LEADER: LeaderId = LeaderId { term: 1, node: 1 };
 impl MemoryProposer {
     /// A store over a fresh, empty state.
     pub fn store() -> Store {
-        MemoryProposer::store_at(0)
-    }
-
-    /// The same, at least at this feature level.
-    pub fn store_at(level: u32) -> Store {
-        let mut state = State::new();
-        state.raise(level);
-        let published = Published::new(state);
+        let published = Published::new(State::new());
         let leadership = Leadership { leader: Some("master-1".into()), term: 1, active: Some(LEADER) };
         let proposer = MemoryProposer { published: published.clone(), leadership: watch::Sender::new(leadership) };
         Store::new(published, Arc::new(proposer))

@@ -241,7 +241,6 @@ pub(crate) fn show(view: &View, key: &Key) -> String {
 
 pub(crate) fn run(seed: u64) {
     let mut world = World { state: State::new(), rng: Rng::new(seed), now: Timestamp(1_700_000_000_000) };
-    world.state.raise(state::FEATURE_LEVEL);
     for name in ["default", "kube-system"] {
         world.create(registry::NAMESPACE, json!({"metadata": {"name": name}}));
     }

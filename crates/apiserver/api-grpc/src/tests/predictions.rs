@@ -9,11 +9,7 @@ fn pod_with(image: &str) -> Value {
 
 /// The caller may create pods in `default`, where the Job `old` has the only pod that the quota allows.
 async fn tenant() -> ObserveClient<Channel> {
-    let face = Face::on(
-        MemoryProposer::store_at(state::FEATURE_LEVEL),
-        Identity { user: "tenant".into(), groups: Vec::new() },
-    )
-    .await;
+    let face = Face::on(MemoryProposer::store(), Identity { user: "tenant".into(), groups: Vec::new() }).await;
     let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["create"]});
     let binding = json!({"roleRef": {"kind": "Role", "name": "old"}, "subjects": [{"kind": "User", "name": "tenant"}]});
     let quota = json!({"spec": {"hard": {"pods": "1"}}, "status": {"hard": {"pods": "1"}, "used": {"pods": "1"}}});

@@ -31,7 +31,7 @@ fn the_creator_is_hidden_survives_a_snapshot_and_is_named_until_another_client_w
 
 #[test]
 fn no_creator_is_stored_at_feature_level_1() {
-    let mut cluster = Cluster { state: State::new(), rng: Rng::new(1) };
+    let mut cluster = Cluster { state: State::before_first_entry(), rng: Rng::new(1) };
     cluster.state.raise(1);
     let mut create = request(Verb::Create, "namespaces", "", json!({"metadata": {"name": "n"}}));
     create.origin.user_agent = "maker".into();

@@ -3,7 +3,7 @@
 use super::*;
 
 fn at_level_3() -> Cluster {
-    let mut cluster = Cluster { state: State::new(), rng: Rng::new(1) };
+    let mut cluster = Cluster { state: State::before_first_entry(), rng: Rng::new(1) };
     cluster.state.raise(3);
     cluster.object(&request(Verb::Create, "namespaces", "", json!({"metadata": {"name": "default"}})));
     cluster

@@ -113,13 +113,9 @@ struct Client<'a> {
 impl Cluster {
     /// With the namespaces `a` and `b`.
     fn new(n_masters: u64, limits: Limits) -> Cluster {
-        Cluster::at_level(state::FEATURE_LEVEL, n_masters, limits)
-    }
-
-    fn at_level(level: u32, n_masters: u64, limits: Limits) -> Cluster {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let clock = Arc::new(AtomicI64::new(0));
-        let (store, read) = (store::MemoryProposer::store_at(level), clock.clone());
+        let (store, read) = (store::MemoryProposer::store(), clock.clone());
         let now = Arc::new(move || Timestamp(read.load(Ordering::Relaxed)));
         let front = Front::new(store, Arc::new(front::workers::NoWorkers), now, 1);
         let cluster =

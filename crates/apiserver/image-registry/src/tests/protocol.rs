@@ -48,11 +48,6 @@ fn bad_input_gets_a_clear_error_and_leaves_nothing() {
 }
 
 #[test]
-fn nothing_is_stored_before_every_master_is_upgraded() {
-    Cluster::at_level(4, 1, LIMITS).at(1).upload("a/web", "x").is(403, "needs feature level 5");
-}
-
-#[test]
 fn the_share_the_total_and_the_disk_limit_a_push() {
     let cluster = Cluster::new(1, Limits { total_bytes: 10, namespace_bytes: 6, ..LIMITS });
     let client = cluster.at(1);
@@ -103,7 +98,6 @@ fn an_index_can_list_layers_as_the_cache_of_buildkit_does() {
     cluster.at(1).put("a/cache", "1", &cache).is(201, "");
     cluster.at(1).prune();
     cluster.at(1).layer("GET", "a/cache", "x").is(200, "x");
-    Cluster::at_level(5, 1, LIMITS).at(1).put("a/cache", "1", &cache).is(400, "image-manifest=true");
 }
 
 #[test]

@@ -186,7 +186,6 @@ mod tests {
     #[test]
     fn a_login_server_behind_a_policy_is_reported() {
         let mut state = state::State::new();
-        state.raise(state::FEATURE_LEVEL);
         let annotations = json!({"nginx.ingress.kubernetes.io/auth-url": "http://login.sso.svc/"});
         let ingress = json!({"metadata": {"namespace": "shop", "annotations": annotations}});
         let is_reported = [registry::SERVICE, registry::NETWORK_POLICY].map(|kind| {

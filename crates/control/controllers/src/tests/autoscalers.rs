@@ -10,7 +10,7 @@ struct Scaled {
 }
 
 fn scaled(spec: Value) -> Scaled {
-    let mut cluster = Cluster::at_level_2();
+    let mut cluster = Cluster::started();
     cluster.node("n");
     let containers = json!([{"name": "c", "image": "i:1", "resources": {"requests": {"cpu": "100m"}}}]);
     let deployment = cluster.workload(

@@ -100,7 +100,6 @@ fn other_objects_are_deleted_after_the_last_pod() {
     let mut cluster = Cluster::new();
     cluster.node("n");
     let pod = cluster.pod("slow", json!({"spec": {"nodeName": "n"}}));
-    cluster.state.raise(2);
     cluster.poll();
     let policy = json!({"metadata": {"name": "deny", "namespace": "default"}, "spec": {"podSelector": {}}});
     cluster.create(registry::NETWORK_POLICY, policy);

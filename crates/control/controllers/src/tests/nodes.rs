@@ -408,7 +408,7 @@ fn wrong_clocks_of_masters_keep_no_dead_node() {
 
 #[test]
 fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
-    let mut cluster = Cluster::at_level_2();
+    let mut cluster = Cluster::started();
     cluster.node("a");
     cluster.node("spare");
     let version =
@@ -445,7 +445,6 @@ fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
 #[test]
 fn a_policy_that_a_node_cannot_enforce_is_reported_for_the_pods_that_it_selects() {
     let mut cluster = Cluster::with_pods(&["a"], json!(null));
-    cluster.state.raise(2);
     cluster.poll();
     let policy = |app: &str| {
         let spec = json!({"podSelector": {"matchLabels": {"app": app}}});

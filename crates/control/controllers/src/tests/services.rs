@@ -6,7 +6,6 @@ use objects::kinds::service::ANNOUNCED_BY;
 impl Cluster {
     fn with_services(settings: Value) -> Cluster {
         let mut cluster = Cluster::new();
-        cluster.state.raise(2);
         cluster.create(registry::NAMESPACE, json!({"metadata": {"name": "kube-system"}}));
         cluster.create(
             registry::CONFIG_MAP,
@@ -291,7 +290,6 @@ fn an_ingress_gets_the_addresses_of_the_workers_and_an_event_for_a_missing_backe
 #[test]
 fn a_service_cidr_adds_addresses_and_stays_while_they_are_used() {
     let mut cluster = Cluster::with_services(json!({"podCIDRs": "10.244.0.0/16"}));
-    cluster.state.raise(3);
     cluster.poll();
     let mut add = |name: &str, cidr: &str| {
         cluster.add(registry::SERVICE_CIDR, name, json!({"spec": {"cidrs": [cidr]}}), json!({}));
@@ -312,7 +310,6 @@ fn a_service_cidr_adds_addresses_and_stays_while_they_are_used() {
 #[test]
 fn ingresses_can_share_an_address_that_moves_to_a_node_with_a_proxy() {
     let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
-    cluster.state.raise(5);
     cluster.poll();
     let add_node = |cluster: &mut Cluster, n, ports: &[u32]| {
         let key = cluster.entry_node(n);

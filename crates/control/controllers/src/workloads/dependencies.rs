@@ -126,7 +126,6 @@ mod tests {
     /// Whether a pod of this age is released while the workload `w` has this status.
     fn is_released(condition: &str, (kind, status): (&str, Value), age_ms: i64) -> bool {
         let mut state = State::new();
-        state.raise(4);
         let wanted =
             json!([{"kind": kind, "name": if status.is_null() { "other" } else { "w" }, "condition": condition}]);
         let metadata = json!({"labels": {DEPENDS_ON: "true"}, "annotations": {DEPENDS_ON: wanted.to_string()}});

@@ -19,7 +19,6 @@ impl Master {
     /// Sessions of the nodes `n0` and `n1`, which have received their first snapshot.
     fn new() -> Master {
         let (mut state, mut router) = (State::new(), Router::default());
-        state.raise(state::FEATURE_LEVEL);
         let wakes = [0, 1].map(|n| router.add(session(n), true, None));
         let mut master = Master { state, router, wakes };
         master.create(registry::CONFIG_MAP, "first", json!({}));

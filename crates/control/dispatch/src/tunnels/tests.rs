@@ -32,7 +32,7 @@ fn settings(mode: &str) -> Value {
 
 impl Cluster {
     async fn new(mode: &str) -> Cluster {
-        let (store, clock) = (store::MemoryProposer::store_at(SINCE), Arc::new(|| objects::Timestamp(0)));
+        let (store, clock) = (store::MemoryProposer::store(), Arc::new(|| objects::Timestamp(0)));
         let front = Front::new(store, Arc::new(front::workers::NoWorkers), clock, 1);
         let mut cluster = Cluster { front, feed: Feed::default(), seen: Default::default(), n_updates: 0 };
         cluster.put(network::key(), settings(mode)).await;

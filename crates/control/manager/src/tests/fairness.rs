@@ -12,8 +12,7 @@ fn cost_of(key: &Key) -> Duration {
 
 fn with_noisy_sets<F: Future<Output = ()>>(names: Vec<String>, story: impl FnOnce(Arc<House>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let mut state = State::new();
-    state.raise(state::FEATURE_LEVEL);
+    let state = State::new();
     House::with(state).run_on(&runtime, Meter::Modelled(cost_of), |house| async move {
         started(&house).await;
         house.node("n");
@@ -91,8 +90,7 @@ fn a_plan_stops_at_its_byte_budget() {
 
 #[test]
 fn a_creation_under_a_quota_is_admitted_when_it_is_carried_out_and_its_cost_is_reported() {
-    let mut state = State::new();
-    state.raise(state::FEATURE_LEVEL);
+    let state = State::new();
     House::with(state).run(|house| async move {
         started(&house).await;
         let metadata = |name: &str| json!({"name": name, "namespace": "default"});

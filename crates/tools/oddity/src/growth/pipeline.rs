@@ -54,7 +54,6 @@ pub(super) fn create(kind: KindId, object: Value) -> Request {
 
 static BASE: LazyLock<Cluster> = LazyLock::new(|| {
     let mut cluster = Cluster { state: State::new(), now: Timestamp(1_700_000_000_000), woken: BTreeSet::new() };
-    cluster.state.raise(state::FEATURE_LEVEL);
     let network = json!({"metadata": {"name": objects::network::NAME}, "data": {"podCIDRs": "10.1.0.0/16"}});
     let capabilities = "feed,pod-features-2,volumes,tokens,network,network-policy,ingress,routes-2,shared-objects";
     let node = json!({

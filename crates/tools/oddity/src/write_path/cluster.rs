@@ -66,8 +66,7 @@ pub(super) struct Cluster {
 impl Cluster {
     /// A settled cluster with its system objects and one node.
     pub(super) fn new() -> Cluster {
-        let mut state = State::new();
-        state.raise(state::FEATURE_LEVEL);
+        let state = State::new();
         let masters = Arc::new(Masters {
             states: std::array::from_fn(|_| Published::new(state.clone())),
             events: Mutex::default(),
