@@ -340,7 +340,8 @@ fn a_kind_that_older_masters_do_not_know_waits_for_their_upgrade() {
     request.served.kind = Box::leak(Box::new(newer));
     let refused = Cluster::new().run(&request).unwrap_err();
     assert_eq!(refused.code, 503);
-    assert!(refused.message.contains("feature level 7, but the cluster is at level 6"), "{}", refused.message);
+    let expected = format!("level {}, but the cluster is at level {}", state::FEATURE_LEVEL + 1, state::FEATURE_LEVEL);
+    assert!(refused.message.contains(&expected), "{}", refused.message);
 }
 
 #[test]

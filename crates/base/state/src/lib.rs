@@ -26,4 +26,6 @@ pub use view::{ListError, View};
 /// The newest version of the rules in `apply` that this binary knows. The replicated state holds the level in force,
 /// which alone `apply` may branch on: it rises once every member's binary knows a higher one. A master that meets a
 /// level it does not know stops before applying.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
+/// The level of the last release. This binary runs beside no older member, but it opens the data of every level.
+pub const FEATURE_LEVEL_MIN: u32 = 6;

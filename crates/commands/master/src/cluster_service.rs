@@ -218,7 +218,10 @@ impl Cluster for ClusterService {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let voters = members.iter().filter(|m| m.voter).count();
         let up = members.iter().filter(|m| m.voter && m.answers).count();
-        let reason = read.err().map(|error| error.to_string()).unwrap_or_default();
+        let reason = match read {
+            Ok(_) => crate::floor::require(&self.node).await.err().unwrap_or_default(),
+            Err(error) => error.to_string(),
+        };
         Ok(Response::new(pb::HealthResponse {
             ready: reason.is_empty(),
             reason,
@@ -244,9 +247,8 @@ impl Cluster for ClusterService {
         }
         let pb::Member { id, name, peer_addr, api_addr, feature_level, .. } =
             request.member.ok_or_else(|| api_grpc::required("member"))?;
-        // Builds before feature levels tell none, and know the first.
-        let feature_level = feature_level.max(1);
         let member = Member { name, peer_addr, api_addr, feature_level };
+        crate::floor::admit(&member).map_err(Status::failed_precondition)?;
         if !request.replaces.is_empty() {
             let remedy = "first run `balsa members remove --discard-layers`,";
             images::require_other_copies(&self.images, &self.members(), &request.replaces, remedy).await?;

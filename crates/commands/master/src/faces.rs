@@ -19,8 +19,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
-pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
-    let faces = Arc::new(Faces { front: front.clone(), grpc, rest, requests: Handle::current() });
+pub(crate) fn faces(front: &Front, node: &raft_node::Node, grpc: Router, rest: Router) -> Router {
+    let faces = Arc::new(Faces { front: front.clone(), node: node.clone(), grpc, rest, requests: Handle::current() });
     Router::new()
         .fallback_service(tower::service_fn(move |request| placed(faces.clone(), request).map(Ok::<_, Infallible>)))
 }
@@ -28,6 +28,7 @@ pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
 /// The stages are plain calls. Each layer of a router would be cloned and boxed for every request.
 struct Faces {
     front: Front,
+    node: raft_node::Node,
     grpc: Router,
     rest: Router,
     requests: Handle,
@@ -55,8 +56,17 @@ fn dispatched(faces: Arc<Faces>, request: Request) -> impl Future<Output = Respo
         .get(http::header::CONTENT_TYPE)
         .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
     let may_write = if is_grpc { is_unary_write(request.uri().path()) } else { !request.method().is_safe() };
-    let served =
-        async move { if is_grpc { serve_grpc(&faces, request).await } else { route(&faces.rest, request).await } };
+    let served = async move {
+        if !crate::floor::is_exempt(request.uri().path(), caller(&request))
+            && let Err(why) = crate::floor::require(&faces.node).await
+        {
+            // The remedy names masters, which a caller without credentials must not learn.
+            let why = if caller(&request).is_some() { why } else { "this master does not serve yet".into() };
+            let status = objects::Status::unavailable(why);
+            return if is_grpc { api_grpc::to_tonic(&status).into_http() } else { api_rest::failure(&status) };
+        }
+        if is_grpc { serve_grpc(&faces, request).await } else { route(&faces.rest, request).await }
+    };
     if may_write { Either::Left(Finishing::new(served)) } else { Either::Right(served.boxed()) }
 }
 

@@ -16,6 +16,9 @@ pub(crate) fn serve(node: &Node, dir: &DataDir) -> Result<()> {
     let path = dir.path(LEVEL_HOLD);
     let level: u32 = text.trim().parse().with_context(|| format!("{} must contain a feature level", path.display()))?;
     tracing::info!(level, "holding the feature level until `balsa upgrade finish`");
+    if level < state::FEATURE_LEVEL_MIN {
+        tracing::error!(file = %path.display(), "this version cannot serve at the held level; delete the file to let it rise");
+    }
     node.serve_up_to(level);
     let node = node.clone();
     tokio::spawn(async move {

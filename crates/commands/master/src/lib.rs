@@ -10,6 +10,7 @@ mod cluster_service;
 mod credentials;
 mod faces;
 mod fitness;
+mod floor;
 pub mod images;
 mod joining_id;
 mod level_hold;

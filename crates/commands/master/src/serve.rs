@@ -196,7 +196,7 @@ async fn serve(
         tracing::error!(directory = %manifests.display(), "manifests: the directory does not exist");
     }
     front::spawn(crate::manifests::keep(manifests, dir.clone(), config.api_addr()));
-    tokio::spawn(report_start(api.front.clone()));
+    tokio::spawn(report_start(consensus.node.clone()));
     let failed = tokio::select! {
         signal = stop_signal() => {
             signal?;
@@ -219,12 +219,13 @@ async fn serve(
 }
 
 /// Reports to systemd once the master serves, or has waited a while for its quorum.
-async fn report_start(front: Front) {
-    let mut leadership = front.store.leadership();
+async fn report_start(node: Node) {
+    let mut leadership = node.store().leadership();
     let has_leader = async { leadership.wait_for(|now| now.leader.is_some()).await.is_ok() };
     if service::waiting_for_peers("Waiting for a quorum of masters", has_leader).await {
         service::report_started("Serving");
     }
+    crate::floor::log_until_reached(&node).await;
 }
 
 /// What a start finds in the data folder.
@@ -423,7 +424,7 @@ impl Api {
             crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3, &scraped.4, &scraped.5)
         });
         let rest = api_rest::router(front.clone(), config.api_addr(), ready, metrics);
-        let router = faces(&front, grpc, crate::images::route(&images, rest));
+        let router = faces(&front, node, grpc, crate::images::route(&images, rest));
         let listener = bind(config, config.api_port).await?.into_std()?;
         let served = listen::Served {
             router,
@@ -541,7 +542,6 @@ fn begin_work(
             api.cluster.images.clone(),
         ));
     }
-    api.cluster.images.start();
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
@@ -558,11 +558,19 @@ fn begin_work(
     let tasks = plane.tasks_by_role();
     tasks.heartbeats.into_iter().for_each(|task| drop(threads.sessions.spawn(task)));
     tokio::spawn(tasks.routing);
+    let (gated, images) = (node.clone(), api.cluster.images.clone());
+    tokio::spawn(async move {
+        crate::floor::reached(&gated).await;
+        images.start();
+    });
     match controllers {
         Controllers::Run => {
-            let _entered = threads.control.enter();
-            crate::upkeep::start(front, hub);
-            tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
+            let (node, front, hub) = (node.clone(), front.clone(), hub.clone());
+            threads.control.spawn(async move {
+                crate::floor::reached(&node).await;
+                crate::upkeep::start(&front, &hub);
+                tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
+            });
         }
         Controllers::Paused => tracing::warn!("the scheduler and the controllers are paused by --pause-controllers"),
     }
