@@ -53,6 +53,7 @@ impl Worker {
                 node,
                 session: self.n_sessions,
                 capabilities,
+                feature_level: member::feature_level(),
                 feed: Some(self.digests.clone()),
                 tunnel: Some(pb::Tunnel { public_key: self.public_key.to_vec().into(), phase: String::new() }),
                 ..Default::default()

@@ -8,6 +8,7 @@ mod blobs;
 mod canaries;
 mod evicted;
 mod feed;
+mod floor;
 mod intake;
 mod leases;
 mod liveness;

@@ -93,6 +93,8 @@ impl DispatchService {
                 self.epoch, hello.epoch
             )));
         }
+        // Before the heartbeat, so that the node of a rejected worker does not stay Ready.
+        crate::floor::admit(&node, &hello)?;
         // After a failover thousands of workers wait for this write, and they are alive meanwhile.
         self.hub.liveness.reported([(node.clone(), tokio::time::Instant::now())].into());
         let view = self.front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;

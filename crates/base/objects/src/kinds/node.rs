@@ -9,6 +9,14 @@ use std::net::IpAddr;
 
 pub const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
+/// The feature level of the worker that reports this `kubeletVersion`. Version 0.N has level N, but levels 1 to 4 all
+/// reported 0.1. `None` for another program than Balsa.
+pub fn feature_level_of(kubelet_version: &str) -> Option<u32> {
+    let (_, version) = kubelet_version.split_once("+balsa-")?;
+    let Some(rest) = version.strip_prefix("0.") else { return Some(u32::MAX) };
+    rest.split_once('.')?.0.parse().ok()
+}
+
 /// The annotation that lists a node's addresses with their prefix lengths, separated by commas.
 pub const LINKS: &str = "balsa.dev/links";
 /// The annotation that lists what a node's worker can do, separated by commas.

@@ -200,6 +200,7 @@ async fn hold(
         links: node::addresses::links(&shared.options),
         proxy_ports: node::proxy_ports(&shared.node),
         tunnel: shared.network.tunnel_report(),
+        feature_level: state::FEATURE_LEVEL,
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
