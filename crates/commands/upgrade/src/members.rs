@@ -7,7 +7,7 @@ use cli_support::connection::cluster;
 use cli_support::rest::{self, Rest};
 use client::Access;
 use member::config::{host_of, host_port};
-use objects::kinds::node::{BOOT_ID, internal_addresses};
+use objects::kinds::node::{BOOT_ID, feature_level_of, internal_addresses};
 use objects::views::{Node, ObjectList};
 use objects::{ValueExt, json};
 use protos::cluster::cluster_client::ClusterClient;
@@ -31,6 +31,20 @@ pub(crate) struct Member {
     pub(crate) host: String,
     /// A master's API address.
     api: String,
+    /// Of its build. `None` for a worker that has not reported its version.
+    feature_level: Option<u32>,
+}
+
+impl Member {
+    /// This version's masters would reject an older member, and then replace the pods that it still runs.
+    pub(crate) fn require_supported(&self) -> Result<()> {
+        ensure!(
+            self.feature_level >= Some(state::FEATURE_LEVEL_MIN),
+            "it is older than version 0.{0}; upgrade it to 0.{0} first, or remove it from the cluster",
+            state::FEATURE_LEVEL_MIN
+        );
+        Ok(())
+    }
 }
 
 impl std::fmt::Display for Member {
@@ -80,6 +94,7 @@ impl Cluster {
             name: one.name,
             host: host_of(&one.api_addr).into(),
             api: one.api_addr,
+            feature_level: Some(one.feature_level),
         };
         let mut members: Vec<Member> = self.status().await?.members.into_iter().map(master).collect();
         let nodes = self.rest.get("/api/v1/nodes").await?.unwrap_or_default();
@@ -90,7 +105,14 @@ impl Cluster {
         {
             let first = node.cast::<Node>().status().addresses().first().map_or("", |one| one.address());
             let host = internal_addresses(&node.tree()).first().map_or_else(|| first.into(), ToString::to_string);
-            members.push(Member { role: Role::Worker, name: node.name().into(), host, api: String::new() });
+            let feature_level = feature_level_of(node.cast::<Node>().status().node_info().kubelet_version());
+            members.push(Member {
+                role: Role::Worker,
+                name: node.name().into(),
+                host,
+                api: String::new(),
+                feature_level,
+            });
         }
         Ok(members)
     }
@@ -171,5 +193,21 @@ impl Cluster {
         let request =
             http::Request::builder().method(http::Method::POST).header(ORDER_HEADER, serde_json::to_string(order)?);
         self.ask(member, request, (&format!("/{}", Action::Install.name()), package), ACTION_MAX).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_of_an_older_or_unknown_version_blocks_the_upgrade() {
+        let check = |version: &str| {
+            let feature_level = feature_level_of(version);
+            let worker =
+                Member { role: Role::Worker, name: "w".into(), host: "h".into(), api: String::new(), feature_level };
+            worker.require_supported().is_ok()
+        };
+        assert_eq!(["v1.36.0+balsa-0.6.0", "v1.36.0+balsa-0.5.0", ""].map(check), [true, false, false]);
     }
 }

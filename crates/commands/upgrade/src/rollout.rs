@@ -82,20 +82,38 @@ async fn statuses(cluster: &Cluster, members: Vec<Member>) -> Vec<(Member, Resul
     futures::stream::iter(members).map(ask).buffered(QUERIES_AT_ONCE).collect().await
 }
 
+fn require_rolling_start(level: u32) -> Result<()> {
+    ensure!(
+        level >= state::FEATURE_LEVEL_MIN,
+        "the cluster is at feature level {level}, but a rolling upgrade to this version starts from level {0}. Nothing \
+         was changed. Upgrade to version 0.{0} and run `balsa upgrade finish` first, or stop every member and start this \
+         version on all of them (see docs/operations/upgrading.md)",
+        state::FEATURE_LEVEL_MIN
+    );
+    Ok(())
+}
+
 /// The members that need a package. Fails with every reason for which the upgrade cannot start.
 async fn preflight<'a>(
     cluster: &Cluster,
     packages: &'a [Package],
     skipped: &[String],
 ) -> Result<Vec<(Member, &'a Package)>> {
+    require_rolling_start(cluster.status().await?.feature_level)?;
     let mut members = cluster.members().await?;
     if let Some(name) =
         skipped.iter().find(|name| !members.iter().any(|one| one.role == Role::Worker && one.name == **name))
     {
         bail!("--skip-worker: there is no worker {name}");
     }
-    members.retain(|member| member.role == Role::Master || !skipped.contains(&member.name));
     let (mut due, mut problems) = (Vec::new(), Vec::new());
+    // A skipped worker must work with the new masters too.
+    for member in &members {
+        if let Err(error) = member.require_supported() {
+            problems.push(format!("\n  {member}: {error}"));
+        }
+    }
+    members.retain(|member| member.role == Role::Master || !skipped.contains(&member.name));
     for (member, status) in statuses(cluster, members).await {
         let checked = async {
             let status =
