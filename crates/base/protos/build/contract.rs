@@ -11,9 +11,14 @@ pub const HEAD: &str = "\
 # Written by a test: UPDATE_EXPECT=1 cargo test -p protos adds what is new; nothing else may change.
 ";
 
+/// Only members use this package, so it follows their rule: it must work with the last release, and no longer.
+const OF_MEMBERS: &str = "balsa.dispatch.v1";
+
 /// The lines of our own packages, file by file in their order.
 pub fn lines(set: &FileDescriptorSet) -> Vec<String> {
-    set.file.iter().filter(|file| file.package().starts_with("balsa.")).flat_map(file_lines).collect()
+    let is_promised =
+        |file: &&FileDescriptorProto| file.package().starts_with("balsa.") && file.package() != OF_MEMBERS;
+    set.file.iter().filter(is_promised).flat_map(file_lines).collect()
 }
 
 fn file_lines(file: &FileDescriptorProto) -> Vec<String> {
