@@ -46,9 +46,6 @@ pub struct Args {
     /// Do not receive the feed of nodes, Services and policies. Its cost grows with the square of the number of nodes.
     #[arg(long)]
     no_feed: bool,
-    /// Has no effect: receiving the feed is the default.
-    #[arg(long, hide = true, conflicts_with = "no_feed")]
-    feed: bool,
     /// Print a line whenever 99 % of the workers have received a new value of this entry of the feed, such as
     /// `endpointslice/default/web`.
     #[arg(long, value_name = "KEY", conflicts_with = "no_feed")]

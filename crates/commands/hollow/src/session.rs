@@ -3,7 +3,7 @@
 use crate::{Fleet, reports};
 use anyhow::{Context, Result};
 use objects::ValueExt;
-use objects::kinds::node::{CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES};
+use objects::kinds::node::{CAPABILITIES_OF_LEVEL_6, CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_NETWORK_POLICY};
 use objects::views::Pod;
 use protos::dispatch::dispatch_client::DispatchClient;
 use protos::dispatch::{self as pb, from_worker::Message as Up, to_worker::Message as Down};
@@ -39,8 +39,9 @@ impl Worker {
         endpoint: &tonic::transport::Endpoint,
     ) -> Result<(Outbox, tonic::Streaming<pb::ToWorker>)> {
         let (fleet, (outbox, outgoing)) = (&self.fleet, mpsc::unbounded_channel());
-        let capabilities = [CAPABILITY_POD_FEATURES, CAPABILITY_DETACHED, CAPABILITY_NETWORK_POLICY]
+        let capabilities = [CAPABILITY_DETACHED, CAPABILITY_NETWORK_POLICY]
             .into_iter()
+            .chain(CAPABILITIES_OF_LEVEL_6)
             .chain((!fleet.args.no_feed).then_some(CAPABILITY_FEED))
             .map(String::from)
             .collect();

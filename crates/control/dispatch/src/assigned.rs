@@ -176,11 +176,11 @@ impl Known {
             due.objects.extend(shared.iter().map(|object| (object.header.revision.0, object.json.clone())));
             let shared = shared.iter().map(|object| object.header.revision.0).collect();
             let objects = own.iter().map(|object| object.json.clone());
-            let (json, tokens) = issuer.assign(record, pod, view);
+            let tokens = issuer.tokens(record, pod, view);
             let wait = awaited
                 .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
             due.changed.push(pb::Assignment {
-                pod: crate::pushed_names::resolved(json, pod, view),
+                pod: crate::pushed_names::resolved(record.json.clone(), pod, view),
                 objects: objects.chain(tokens).chain(wait).collect(),
                 shared,
             });

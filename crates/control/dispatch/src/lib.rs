@@ -12,7 +12,6 @@ mod floor;
 mod intake;
 mod leases;
 mod liveness;
-mod networks;
 mod node_status;
 mod pushed_names;
 pub mod rehearsal;
@@ -34,7 +33,6 @@ pub use relay::{RelayService, ask, ask_probe, ask_settled, ask_usage};
 pub use session::DispatchService;
 pub use succession::Holder;
 
-use crate::networks::Networks;
 use api::WorkerCall;
 use async_trait::async_trait;
 use front::workers::{FRAMES_MAX, Frame, WorkerStream, Workers};
@@ -42,7 +40,6 @@ use objects::{Revision, Status};
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use protos::dispatch::to_worker;
-use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,7 +84,6 @@ pub struct Hub {
     next: AtomicU64,
     pub liveness: Arc<Liveness>,
     pub usage: usage::Usage,
-    networks: Mutex<networks::Newest>,
     peers: Mutex<Option<Arc<dyn Peers>>>,
     router: Mutex<router::Router>,
     /// Notified when a session is added to the router.
@@ -104,7 +100,6 @@ impl Hub {
             next: AtomicU64::new(1),
             liveness,
             usage: usage::Usage::default(),
-            networks: Mutex::default(),
             peers: Mutex::default(),
             router: Mutex::default(),
             joined: Notify::new(),
@@ -141,11 +136,6 @@ impl Hub {
                 return;
             }
         }
-    }
-
-    /// The pod networks as of `view`, or newer.
-    pub(crate) fn networks(&self, view: &View) -> Arc<Networks> {
-        self.networks.lock().as_of(view)
     }
 
     /// Registers a session, replacing an older one of the same node.

@@ -3,28 +3,30 @@
 use crate::assigned::Assigned;
 use crate::feed::Feed;
 use crate::tokens::Issuer;
+use authn::Authenticator;
 use front::Front;
 use objects::Status;
 use protos::dispatch as pb;
 use state::View;
 
-/// The master's side of the session with a worker of this version. It issues no tokens.
+/// The master's side of the session with a worker of this version.
 pub struct Session {
     node: String,
     assigned: Assigned,
+    authenticator: Authenticator,
 }
 
 impl Session {
     pub fn new(node: &str) -> Session {
         let mut assigned = Assigned::in_epoch(node, 1);
         assigned.can_share = true;
-        Session { node: node.into(), assigned }
+        Session { node: node.into(), assigned, authenticator: Authenticator::default() }
     }
 
     /// The assignments that have changed since the last call.
     pub fn assignments(&mut self, view: &View) -> Vec<pb::Assignments> {
         self.assigned
-            .due(view, Issuer { authenticator: None, now: view.stamp() })
+            .due(view, Issuer { authenticator: &self.authenticator, now: view.stamp() })
             .into_parts(pb::Assignments::default())
     }
 

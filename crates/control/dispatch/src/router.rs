@@ -42,7 +42,7 @@ pub(crate) struct Router {
     log: Log,
     peers: Peers,
     routes: BTreeMap<SessionId, Route>,
-    /// The sessions that get the feed or the list of peers.
+    /// The sessions that get the feed.
     attached: BTreeSet<SessionId>,
     /// The sessions whose pods refer to an object.
     referrers: BTreeMap<Key, BTreeSet<SessionId>>,
@@ -59,7 +59,7 @@ pub(crate) struct Wake {
 struct Route {
     wake: Arc<Wake>,
     references: BTreeSet<Key>,
-    /// `None` for a worker that does not read the feed.
+    /// `None` for a hollow worker that does not read the feed.
     reader: Option<Reader>,
 }
 
@@ -68,20 +68,19 @@ impl Router {
         self.routes.is_empty()
     }
 
-    pub(crate) fn add(&mut self, id: SessionId, reads_feed: bool, known: Option<pb::FeedDigests>) -> Arc<Wake> {
+    /// `known` is `None` for a session without the feed.
+    pub(crate) fn add(&mut self, id: SessionId, known: Option<pb::FeedDigests>) -> Arc<Wake> {
         let wake = Arc::new(Wake::default());
-        let reader = reads_feed.then(|| Reader::new(known));
-        self.attached.insert(id.clone());
+        let reader = known.map(Reader::new);
+        if reader.is_some() {
+            self.attached.insert(id.clone());
+        }
         self.routes.insert(id, Route { wake: wake.clone(), references: BTreeSet::new(), reader });
         wake
     }
 
-    pub(crate) fn detach(&mut self, id: &SessionId) {
-        self.attached.remove(id);
-    }
-
     pub(crate) fn remove(&mut self, id: &SessionId) {
-        self.detach(id);
+        self.attached.remove(id);
         self.refer(id, &BTreeSet::new());
         if let Some(reader) = self.routes.remove(id).and_then(|route| route.reader) {
             self.peers.subscribe(id, &reader.interest, &Interest::new());
@@ -116,7 +115,7 @@ impl Router {
         if changed.is_none() {
             self.routes.values().for_each(|route| route.wake.own.notify_one());
         }
-        let (mut is_for_all, mut changes_nodes) = (false, false);
+        let mut is_for_all = false;
         for entry in self.feed.update(view, changed) {
             self.peers.apply(&entry, |id, pod| {
                 if let Some(Route { wake, reader: Some(reader), .. }) = self.routes.get_mut(id) {
@@ -126,18 +125,15 @@ impl Router {
                 }
             });
             is_for_all |= netplan::Cluster::shard_of(&entry.key).is_some();
-            changes_nodes |= entry.key.starts_with("node/") || entry.key == netplan::Cluster::SETTINGS;
             self.log.push(entry);
         }
         if !is_for_all {
             return;
         }
-        for (id, route) in &mut self.routes {
+        for route in self.routes.values_mut() {
             if let Some(reader) = &mut route.reader {
                 reader.newest = view.revision();
                 route.wake.feed.notify_one();
-            } else if changes_nodes && self.attached.contains(id) {
-                route.wake.own.notify_one();
             }
         }
     }

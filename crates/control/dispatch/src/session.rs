@@ -1,7 +1,6 @@
 //! A worker's session: assignments down, reports up.
 
 use crate::assigned::{Assigned, Due};
-use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
 use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, tunnels};
@@ -9,7 +8,7 @@ use front::Front;
 use front::listen::Caller;
 use front::workers::{Frame, WorkerStream, Workers};
 use futures::{Stream, StreamExt};
-use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_SHARING, CAPABILITY_TOKENS};
+use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_SHARING};
 use objects::{Key, Revision, registry};
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_server::{Dispatch, DispatchServer};
@@ -119,10 +118,8 @@ impl DispatchService {
         let number = self.hub.register(&node, down.clone(), probes);
         self.hub.liveness.beat(&node);
         let id: SessionId = (node.clone(), number);
-        let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello), hello.feed.take());
-        if is_detached(&hello) && !reads_feed(&hello) {
-            self.hub.router.lock().detach(&id);
-        }
+        let known = hello.feed.take().unwrap_or_default();
+        let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello).then_some(known));
         self.hub.joined.notify_one();
         tracing::info!(%node, "worker session opened");
         let (front, hub, epoch, origin) = (self.front.clone(), self.hub.clone(), self.epoch, self.origin);
@@ -430,10 +427,8 @@ async fn send_assignments(
     let mut looked_at = None;
     let mut assigned = Assigned::in_epoch(node, epoch);
     assigned.can_share = hello.capabilities.iter().any(|name| name == CAPABILITY_SHARING);
-    let mut told: Option<Arc<Networks>> = None;
     let mut complete = true;
-    let authenticator =
-        hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
+    let authenticator = &front.services.authenticator;
     let mut volumes = volume_service::Sent::new(&hello.capabilities);
     let mut next_feed = tokio::time::Instant::now();
     // A change of the feed wakes every session, and must not cost a lookup of every pod.
@@ -496,16 +491,6 @@ async fn send_assignments(
             && down.send(Ok(pb::ToWorker { message: Some(jobs) })).await.is_err()
         {
             return;
-        }
-        let networks = (!reads_feed(hello) && !is_detached(hello)).then(|| hub.networks(&view));
-        if let Some(networks) = networks.filter(|now| !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, now))) {
-            if let Some(peers) = networks.told_to(node) {
-                let message = to_worker::Message::Peers(peers);
-                if down.send(Ok(pb::ToWorker { message: Some(message) })).await.is_err() {
-                    return;
-                }
-            }
-            told = Some(networks);
         }
         // Who waits with a view keeps in memory whatever is replaced meanwhile.
         drop(view);

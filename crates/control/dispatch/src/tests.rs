@@ -1,7 +1,6 @@
 //! What a worker is told as the cluster changes, and the streams it opens.
 
 use crate::assigned::Assigned;
-use crate::networks::{Networks, Newest};
 use crate::*;
 use objects::{Key, Value, ValueExt, json, registry};
 use state::{LeaderId, Op, Outcome, State, Txn};
@@ -52,11 +51,6 @@ impl Cluster {
         self.put(Key::new(kind, "default", name), json!({}));
     }
 
-    fn node(&mut self, name: &str, address: &str, cidr: &str) {
-        let addresses = json!([{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]);
-        self.put(node(name), json!({"spec": {"podCIDRs": [cidr]}, "status": {"addresses": addresses}}));
-    }
-
     /// What a master has that was sent a snapshot: its history begins there.
     fn be_sent(&mut self) {
         self.0 = state::snapshot::decode(&state::snapshot::encode(&self.0), u32::MAX).unwrap();
@@ -73,7 +67,8 @@ fn node(name: &str) -> Key {
 
 /// `+NAME OBJECTS` of each pod that is sent and the objects with it, `-UID` of each that is taken away.
 fn due(assigned: &mut Assigned, cluster: &Cluster) -> String {
-    let due = assigned.due(&cluster.view(), crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) });
+    let due = assigned
+        .due(&cluster.view(), crate::tokens::Issuer { authenticator: &Default::default(), now: objects::Timestamp(0) });
     let name = |object: &bytes::Bytes| -> String {
         serde_json::from_slice::<Value>(object).unwrap().text("metadata.name").into()
     };
@@ -100,7 +95,7 @@ fn a_worker_gets_a_pushed_name_as_a_name_of_the_built_in_registry() {
     ];
     let containers = |images: [&str; 4]| Value::from_iter(images.map(|image| json!({"image": image})));
     cluster.put(pod("p"), json!({"spec": {"nodeName": "w1", "containers": containers(cases.map(|case| case.0))}}));
-    let issuer = crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) };
+    let issuer = crate::tokens::Issuer { authenticator: &Default::default(), now: objects::Timestamp(0) };
     let sent: Value = serde_json::from_slice(&Assigned::new("w1").due(&cluster.view(), issuer).changed[0].pod).unwrap();
     assert_eq!(sent["spec"]["containers"], containers(cases.map(|case| case.1)));
 }
@@ -118,7 +113,7 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
     }
     // Of each part: its shared objects, its pods, the objects within those, and the released objects.
     let parts = |assigned: &mut Assigned, cluster: &Cluster| -> Vec<[usize; 4]> {
-        let issuer = crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) };
+        let issuer = crate::tokens::Issuer { authenticator: &Default::default(), now: objects::Timestamp(0) };
         let counts = |part: pb::Assignments| {
             let n_copies = part.changed.iter().map(|one| one.objects.len()).sum();
             [part.objects.len(), part.changed.len(), n_copies, part.released.len()]
@@ -285,79 +280,20 @@ fn a_pod_is_sent_again_when_what_it_refers_to_comes_changes_or_goes() {
     assert_eq!(due(&mut assigned, &cluster), "", "nobody refers to it any more");
 }
 
-/// What a worker is told that has been told of `before`.
-fn told(newest: &mut Newest, cluster: &Cluster, own: &str, before: &mut Option<Arc<Networks>>) -> String {
-    let now = newest.as_of(&cluster.view());
-    if before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &now)) {
-        return "no news".into();
-    }
-    *before = Some(now.clone());
-    let Some(news) = now.told_to(own) else { return "it is not there".into() };
-    let peers = news.peers.iter().map(|peer| format!("{} {} {}", peer.node, peer.address, peer.pod_cidrs.join(",")));
-    let own = news.own_pod_cidrs.iter().map(|cidr| format!("own {cidr}"));
-    let all = news.cluster_pod_cidrs.iter().map(|cidr| format!("all {cidr}"));
-    peers.chain(own).chain(all).collect::<Vec<_>>().join("; ")
-}
-
-#[test]
-fn workers_are_told_of_networks_when_they_change() {
-    let mut cluster = Cluster::default();
-    let mut newest = Newest::default();
-    let (mut first, mut second) = (None, None);
-    cluster.node("w1", "::1", "10.1.1.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "own 10.1.1.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "no news");
-    cluster.node("w2", "::2", "10.1.2.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "w2 ::2 10.1.2.0/24; own 10.1.1.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w2", &mut second), "w1 ::1 10.1.1.0/24; own 10.1.2.0/24", "each by itself");
-    cluster.pod("a", "w1");
-    cluster.node("w2", "::2", "10.1.2.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "no news", "a report of w2");
-    cluster.node("w2", "::9", "10.1.2.0/24");
-    cluster.node("w2", "::2", "10.1.2.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "no news", "there and back between two looks");
-    let map = |data: Value| (addresses::map_key(), json!({"data": data}));
-    let (key, data) = map(json!({"podCIDRs": "10.1.0.0/16"}));
-    cluster.put(key.clone(), data);
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "w2 ::2 10.1.2.0/24; own 10.1.1.0/24; all 10.1.0.0/16");
-    let (_, data) = map(json!({"podCIDRs": "10.1.0.0/16", "node.w1": "10.1.1.0/24"}));
-    cluster.put(key.clone(), data);
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "no news");
-    cluster.delete(key);
-    cluster.delete(node("w2"));
-    let before = cluster.view();
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut first), "own 10.1.1.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w2", &mut second), "it is not there");
-    cluster.node("w3", "::3", "10.1.3.0/24");
-    assert_eq!(told(&mut newest, &cluster, "w3", &mut second), "w1 ::1 10.1.1.0/24; own 10.1.3.0/24");
-    let now = newest.as_of(&before);
-    assert!(Arc::ptr_eq(&now, second.as_ref().unwrap()), "one that looks with an older view gets the newer networks");
-}
-
 #[test]
 fn a_change_is_found_when_the_history_does_not_reach_back() {
     let mut cluster = Cluster::default();
     cluster.pod("a", "w1");
     cluster.pod("b", "w1");
-    ["w1", "w2", "w3"].iter().for_each(|name| cluster.node(name, &format!("::{}", &name[1..]), "10.1.0.0/24"));
-    let (mut assigned, mut newest, mut before) = (Assigned::new("w1"), Newest::default(), None);
+    let mut assigned = Assigned::new("w1");
     assert_eq!(due(&mut assigned, &cluster), "+a, +b");
-    assert_eq!(
-        told(&mut newest, &cluster, "w1", &mut before),
-        "w2 ::2 10.1.0.0/24; w3 ::3 10.1.0.0/24; own 10.1.0.0/24"
-    );
     cluster.delete(pod("a"));
     cluster.pod("c", "w1");
-    cluster.delete(node("w2"));
-    cluster.node("w4", "::4", "10.1.4.0/24");
     cluster.be_sent();
     assert_eq!(due(&mut assigned, &cluster), "+c, -a#0");
-    let now = "w3 ::3 10.1.0.0/24; w4 ::4 10.1.4.0/24; own 10.1.0.0/24";
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut before), now);
     cluster.pod("d", "w2");
     cluster.be_sent();
     assert_eq!(due(&mut assigned, &cluster), "");
-    assert_eq!(told(&mut newest, &cluster, "w1", &mut before), "no news");
 }
 
 #[tokio::test]

@@ -3,18 +3,16 @@
 use authn::Authenticator;
 use bytes::Bytes;
 use objects::views::{Pod, ServiceAccountTokenProjection};
-use objects::{Key, Record, Timestamp, Value, json, registry, token};
+use objects::{Key, Record, Timestamp, json, registry, token};
 use state::View;
 use std::collections::BTreeMap;
 
-const SOURCE: &str = "serviceAccountToken";
 /// As with the kubelet, a token is replaced at least this often.
 const RENEW_AFTER_MAX_S: i64 = 86_400;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Issuer<'a> {
-    /// `None` for a worker that cannot project tokens.
-    pub(crate) authenticator: Option<&'a Authenticator>,
+    pub(crate) authenticator: &'a Authenticator,
     pub(crate) now: Timestamp,
 }
 
@@ -41,25 +39,17 @@ pub(crate) fn is_pending(renewal: Timestamp, now: Timestamp) -> bool {
 impl Issuer<'_> {
     /// The objects whose change makes new tokens necessary. They are not sent.
     pub(crate) fn inputs(&self, pod: Pod) -> Vec<Key> {
-        if self.authenticator.is_none() || sources(pod).next().is_none() {
-            Vec::new()
-        } else {
-            vec![account_of(pod), token::signing_secret()]
-        }
+        if sources(pod).next().is_none() { Vec::new() } else { vec![account_of(pod), token::signing_secret()] }
     }
 
     /// When tokens that are issued now must be replaced: at half of the shortest lifetime.
     pub(crate) fn renewal(&self, pod: Pod) -> Option<Timestamp> {
-        let shortest = self.authenticator.and(sources(pod).map(lifetime_s).min())?;
+        let shortest = sources(pod).map(lifetime_s).min()?;
         Some(self.now.plus_secs((shortest / 2).min(RENEW_AFTER_MAX_S)))
     }
 
-    /// The pod as this worker gets it, and its tokens.
-    pub(crate) fn assign(&self, record: &Record, pod: Pod, view: &View) -> (Bytes, Vec<Bytes>) {
+    pub(crate) fn tokens(&self, record: &Record, pod: Pod, view: &View) -> Vec<Bytes> {
         let sources = BTreeMap::from_iter(sources(pod).map(|source| (token::assigned_name(&source.tree()), source)));
-        let Some(authenticator) = self.authenticator else {
-            return (if sources.is_empty() { record.json.clone() } else { without_tokens(pod.to_value()) }, Vec::new());
-        };
         let issue = |(name, source): (String, ServiceAccountTokenProjection)| {
             let audience = if source.audience().is_empty() { Vec::new() } else { vec![source.audience().into()] };
             let claims = api::tokens::claims(
@@ -69,20 +59,11 @@ impl Issuer<'_> {
                 &audience,
                 Some((self.now, lifetime_s(source))),
             );
-            let signed = authenticator.sign(view, &claims).ok()?;
+            let signed = self.authenticator.sign(view, &claims).ok()?;
             Some(json!({"kind": token::ASSIGNED_KIND, "metadata": {"name": name}, "token": signed}).to_string().into())
         };
-        (record.json.clone(), sources.into_iter().filter_map(issue).collect())
+        sources.into_iter().filter_map(issue).collect()
     }
-}
-
-/// An older worker would not start a pod with a token source, and admission adds one to every pod.
-fn without_tokens(mut pod: Value) -> Bytes {
-    let volumes = pod.pointer_mut("/spec/volumes").and_then(Value::as_array_mut).into_iter().flatten();
-    for sources in volumes.filter_map(|volume| volume.pointer_mut("/projected/sources")?.as_array_mut()) {
-        sources.retain(|source| source.get(SOURCE).is_none());
-    }
-    pod.to_string().into()
 }
 
 #[cfg(test)]

@@ -589,7 +589,6 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
     match message.as_ref().map(|message| &message.message) {
         Ok(Some(to_worker::Message::Assignments(_))) => ("assignments", Some(Subject::Assignments)),
         Ok(Some(to_worker::Message::Ack(_))) => ("ack", Some(Subject::Ack)),
-        Ok(Some(to_worker::Message::Peers(_))) => ("peers", None),
         Ok(Some(to_worker::Message::OpenStream(_))) => ("stream", None),
         Ok(Some(to_worker::Message::Feed(_))) => ("feed", None),
         Ok(Some(to_worker::Message::BarrierPassed(_))) => ("barrier passed", None),

@@ -23,7 +23,7 @@ pub const LINKS: &str = "balsa.dev/links";
 pub const CAPABILITIES: &str = "balsa.dev/capabilities";
 /// The worker reads the feed of cluster-wide objects.
 pub const CAPABILITY_FEED: &str = "feed";
-/// A simulated worker that wants neither the feed nor the list of its peers.
+/// A simulated worker, which routes no packets.
 pub const CAPABILITY_DETACHED: &str = "detached";
 /// On a Node: the start of its worker that it tells of (`Hello.boot_id`).
 pub const BOOT_ID: &str = "balsa.dev/boot-id";
@@ -33,10 +33,8 @@ pub const TRUST_STEP: &str = "balsa.dev/trust-step";
 pub const RUNTIME_UNAVAILABLE: &str = "RuntimeUnavailable";
 /// The worker follows a CA rotation.
 pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
-/// The worker projects service account tokens.
-pub const CAPABILITY_TOKENS: &str = "tokens";
-/// The worker runs sidecar containers and gRPC probes, and expands `subPathExpr`.
-pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
+/// Every supported worker has these, but masters of feature level 6 still look for their names.
+pub const CAPABILITIES_OF_LEVEL_6: [&str; 2] = ["pod-features-2", "tokens"];
 /// The worker programs Services and serves DNS.
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";

@@ -1,20 +1,16 @@
-//! Reports pods whose worker lacks a capability that they need, so that an old worker ignores nothing in silence.
+//! Reports pods whose worker lacks a capability that they need, so that no node ignores a part of a pod in silence.
 
-use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, Summary};
+use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, Summary};
 use objects::kinds::unrunnable;
 use objects::selector::Selector;
-use objects::views::{Container, Indexed, NetworkPolicy, Pod};
+use objects::views::{Indexed, NetworkPolicy, Pod};
 use objects::{Key, Record, registry};
 use state::{Event, View};
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "capabilities",
     watches: &[(registry::POD, if_newly_bound), (registry::NETWORK_POLICY, pods_of_policy)],
-    other_keys: |view| {
-        keys_of(view, registry::NODE, "").iter().flat_map(|node| pods_if_lacking(&node.name, view)).collect()
-    },
     since: 2,
     reconcile,
     ..Definition::BASE
@@ -54,28 +50,6 @@ fn pods_of_policy(event: &Event, view: &View) -> Vec<Key> {
     selected.map(|pod| pod.key.clone()).collect()
 }
 
-fn pods_if_lacking(node: &str, view: &View) -> Vec<Key> {
-    let is_old = view
-        .get(&Key::new(registry::NODE, "", node))
-        .is_none_or(|node| !Summary::of(node).has_capability(CAPABILITY_POD_FEATURES));
-    view.pods_of_node(node).take_while(|_| is_old).map(|pod| pod.key.clone()).collect()
-}
-
-/// The first feature of a pod that workers of feature level 1 do not implement.
-fn newer_feature(pod: Pod) -> Option<&'static str> {
-    let all = || pod.spec().init_containers().iter().chain(pod.spec().containers());
-    let has_grpc = |one: Container| {
-        [one.liveness_probe(), one.readiness_probe(), one.startup_probe()].iter().any(|probe| probe.grpc().is_set())
-    };
-    let has_expression = |one: Container| one.volume_mounts().iter().any(|mount| !mount.sub_path_expr().is_empty());
-    let features = [
-        ("sidecar containers", all().any(Container::is_sidecar)),
-        ("gRPC probes", all().any(has_grpc)),
-        ("subPathExpr", all().any(has_expression)),
-    ];
-    features.into_iter().find(|(_, is_used)| *is_used).map(|(name, _)| name)
-}
-
 /// A message for each kind of feature that a pod uses and its node lacks.
 fn unsupported(record: &Record, node: &Summary, view: &View) -> Vec<String> {
     let (indexed, mut messages) = (Indexed::new(record), Vec::new());
@@ -83,11 +57,6 @@ fn unsupported(record: &Record, node: &Summary, view: &View) -> Vec<String> {
     let (name, withheld) = (pod.spec().node_name(), unrunnable::withheld(pod, view));
     if !withheld.is_empty() {
         messages.push(format!("The pod cannot start: {}", withheld.join("; ")));
-    }
-    if !node.has_capability(CAPABILITY_POD_FEATURES)
-        && let Some(feature) = newer_feature(pod)
-    {
-        messages.push(format!("The worker on node {name} does not support {feature}; upgrade it"));
     }
     if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(pod).is_some() {
         messages

@@ -105,7 +105,7 @@ impl Log {
     }
 
     /// Reads until the head, or until `room` bytes are used up.
-    pub(super) fn read(&self, cursor: &mut Cursor, room: &mut usize, may_pack: bool) -> Vec<pb::FeedEntry> {
+    pub(super) fn read(&self, cursor: &mut Cursor, room: &mut usize) -> Vec<pb::FeedEntry> {
         let mut read = Vec::new();
         for (position, Logged { shard, entry, packed }) in self.entries.range(cursor.position + 1..) {
             if *room == 0 {
@@ -113,8 +113,7 @@ impl Log {
             }
             cursor.position = *position;
             if *position > cursor.start || !(entry.value.is_empty() || cursor.kept.contains(shard)) {
-                let value =
-                    if may_pack { packed.get_or_init(|| protos::packing::pack(&entry.value)) } else { &entry.value };
+                let value = packed.get_or_init(|| protos::packing::pack(&entry.value));
                 let sent = pb::FeedEntry { key: entry.key.clone(), value: value.clone() };
                 *room = room.saturating_sub(size(&sent));
                 cursor.touched.insert(*shard);

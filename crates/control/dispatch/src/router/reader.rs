@@ -13,8 +13,8 @@ const PART_BYTES: usize = 12 << 10;
 
 #[derive(Default)]
 pub(super) struct Reader {
-    /// `None` for a worker that needs each snapshot whole, in one message. Empty once the first snapshot has begun.
-    known: Option<pb::FeedDigests>,
+    /// Empty once the first snapshot has begun.
+    known: pb::FeedDigests,
     /// `None` if a snapshot is due.
     cursor: Option<Cursor>,
     /// The last message was a part that others follow.
@@ -30,7 +30,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(known: Option<pb::FeedDigests>) -> Reader {
+    pub(super) fn new(known: pb::FeedDigests) -> Reader {
         Reader { known, ..Reader::default() }
     }
 
@@ -53,14 +53,15 @@ impl Reader {
     pub(super) fn take(&mut self, id: &SessionId, log: &mut Log, peers: &mut Peers, view: &View) -> Option<pb::Feed> {
         let mut feed = pb::Feed::default();
         if self.cursor.as_ref().is_none_or(|cursor| log.has_lost(cursor)) {
-            let cursor = log.snapshot(&self.known.as_mut().map(std::mem::take).unwrap_or_default().by_shard);
+            let cursor = log.snapshot(&std::mem::take(&mut self.known).by_shard);
             (feed.complete, feed.kept_shards) = (true, cursor.kept.iter().copied().map(u32::from).collect());
             peers.subscribe(id, &std::mem::take(&mut self.interest), &Interest::new());
             (self.cursor, self.generation, self.due_pods) = (Some(cursor), None, BTreeSet::new());
         }
         self.follow_policies(id, peers, view);
-        let (cursor, mut room) = (self.cursor.as_mut()?, if self.known.is_some() { PART_BYTES } else { usize::MAX });
-        feed.entries = log.read(cursor, &mut room, self.known.is_some());
+        let cursor = self.cursor.as_mut()?;
+        let mut room = PART_BYTES;
+        feed.entries = log.read(cursor, &mut room);
         while room > 0
             && let Some(key) = self.due_pods.pop_first()
         {
@@ -70,7 +71,7 @@ impl Reader {
         }
         feed.more = !log.is_read(cursor) || !self.due_pods.is_empty();
         let was_unfinished = std::mem::replace(&mut self.is_unfinished, feed.more);
-        if !feed.more && self.known.is_some() {
+        if !feed.more {
             let touched = std::mem::take(&mut cursor.touched);
             feed.digests = touched.into_iter().map(|shard| (shard.into(), log.digest(shard))).collect();
         }

@@ -18,8 +18,8 @@ fn session(n: usize) -> SessionId {
 impl Master {
     /// Sessions of the nodes `n0` and `n1`, which have received their first snapshot.
     fn new() -> Master {
-        let (mut state, mut router) = (State::new(), Router::default());
-        let wakes = [0, 1].map(|n| router.add(session(n), true, None));
+        let (state, mut router) = (State::new(), Router::default());
+        let wakes = [0, 1].map(|n| router.add(session(n), Some(Default::default())));
         let mut master = Master { state, router, wakes };
         master.create(registry::CONFIG_MAP, "first", json!({}));
         assert!([0, 1].into_iter().all(|n| master.take(n).unwrap().complete));
@@ -47,7 +47,7 @@ impl Master {
 
     /// All parts of the first message to a new session.
     fn connect(&mut self, n: usize, known: pb::FeedDigests) -> Vec<pb::Feed> {
-        self.router.add(session(n), true, Some(known));
+        self.router.add(session(n), Some(known));
         std::iter::from_fn(|| self.take(n)).collect()
     }
 

@@ -394,10 +394,6 @@ async fn handle(
                 unacked.remove(&ack.uid);
             }
         }
-        Some(to_worker::Message::Peers(peers)) => {
-            shared.network.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
-            shared.network.update_network();
-        }
         // `hold` returns it.
         Some(to_worker::Message::Probe(_)) => {}
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(&shared.fence, &renewal),

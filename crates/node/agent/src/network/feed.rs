@@ -124,28 +124,6 @@ impl Feed {
         listeners.filter_map(|listener| listener.certificate.clone()).collect()
     }
 
-    /// Accepts what a master of feature level 1 sends in place of the feed.
-    pub(crate) fn accept_peers(&mut self, peers: &pb::Peers, own: &str, own_address: &str) {
-        let networks = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
-        let node = |name: &str, address: &str, cidrs: &[String]| {
-            let node = model::Node {
-                addresses: address.parse().into_iter().collect(),
-                pod_cidrs: networks(cidrs),
-                ..Default::default()
-            };
-            pb::FeedEntry { key: format!("node/{name}"), value: serde_json::to_vec(&node).unwrap_or_default().into() }
-        };
-        let settings = model::Settings { pod_cidrs: networks(&peers.cluster_pod_cidrs), ..Default::default() };
-        let settings = pb::FeedEntry {
-            key: Cluster::SETTINGS.into(),
-            value: serde_json::to_vec(&settings).unwrap_or_default().into(),
-        };
-        let others = peers.peers.iter().map(|peer| node(&peer.node, &peer.address, &peer.pod_cidrs));
-        let entries = others.chain([node(own, own_address, &peers.own_pod_cidrs), settings]).collect();
-        self.digests = pb::FeedDigests::default();
-        self.accept(pb::Feed { complete: true, entries, ..pb::Feed::default() });
-    }
-
     fn merge(&mut self, message: &pb::Feed) {
         let mut before = if message.complete { std::mem::take(&mut self.entries) } else { BTreeMap::new() };
         let (blobs, others): (Vec<_>, Vec<_>) =

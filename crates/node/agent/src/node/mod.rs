@@ -293,12 +293,10 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
     let network = options.network.as_ref();
     let all = [
         (known::CAPABILITY_FEED, true),
-        (known::CAPABILITY_POD_FEATURES, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
         (volume_protocol::CAPABILITY, true),
         (moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
-        (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_SHARING, true),
         (known::CAPABILITY_IMAGE_CHECKS, runtime.copies),
         (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
@@ -319,7 +317,8 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         ),
     ];
     let of_runtime = features(options, runtime, "").into_iter().map(|feature| feature.capability().into_owned());
-    all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).chain(of_runtime).collect()
+    let present = all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name);
+    present.chain(known::CAPABILITIES_OF_LEVEL_6).map(String::from).chain(of_runtime).collect()
 }
 
 /// What pods may have of the machine.
