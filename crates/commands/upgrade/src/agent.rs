@@ -195,14 +195,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
     let (_held, callers) = (state.hold()?, Callers::load(state.clone()));
     let (scratch, installation) = (state.path("candidate"), Installation::open(&options.root, state)?);
     ensure!(installation.program().exists(), "{} does not exist; pass --root", installation.program().display());
-    let host = Host {
-        members: members.clone(),
-        installation,
-        restart: options.restart,
-        scratch,
-        deadline: None,
-        stand_in: None,
-    };
+    let host = Host { members: members.clone(), installation, restart: options.restart, scratch, deadline: None };
     let agent = Arc::new(Agent { members, host: Arc::new(Mutex::new(host)), callers });
     cli_support::multi_thread("upgrade", 1)?.block_on(async {
         let mut listening = agent.members.clone();

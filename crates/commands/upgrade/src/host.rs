@@ -1,8 +1,8 @@
 //! What the agent does on its host. Every method blocks, and the caller runs one at a time.
 
 use crate::installation::{self, Installation};
+use crate::package;
 use crate::protocol::{Order, Role, Status};
-use crate::{first_edge, package};
 use anyhow::{Context, Result, bail, ensure};
 use member::config::{MasterConfig, WorkerConfig};
 use member::files::{BOOT_ID, DataDir, LEVEL_HOLD};
@@ -59,7 +59,6 @@ pub(crate) struct Host {
     pub(crate) scratch: PathBuf,
     /// When the trial is rolled back. A trial from before the agent's start has none, and is rolled back at once.
     pub(crate) deadline: Option<Instant>,
-    pub(crate) stand_in: Option<netd::edge::StandIn>,
 }
 
 impl Host {
@@ -111,12 +110,6 @@ impl Host {
         for master in self.members.iter().filter(|member| member.role == Role::Master) {
             master.dir.write(LEVEL_HOLD, &order.level.to_string())?;
         }
-        if local.role == Role::Worker {
-            self.stand_in = first_edge::prepare(&local.dir).unwrap_or_else(|error| {
-                tracing::warn!(error = format!("{error:#}"), "DNS and Ingress are closed while the worker restarts");
-                None
-            });
-        }
         tracing::info!(member = local.id(), digest = order.digest, "installing a package");
         let started =
             self.installation.start_trial(&local.id(), &order.digest, &files).and_then(|()| self.restart(local));
@@ -131,13 +124,12 @@ impl Host {
     pub(crate) fn commit(&mut self, local: &Local) -> Result<()> {
         ensure!(self.status(local)?.trial.is_some(), "the installation has been rolled back");
         tracing::info!(member = local.id(), "keeping the package");
-        (self.deadline, self.stand_in) = (None, None);
+        self.deadline = None;
         self.installation.commit(&Vec::from_iter(self.members.iter().map(Local::id)))
     }
 
     /// Does nothing without a trial.
     pub(crate) fn roll_back(&mut self) -> Result<()> {
-        self.stand_in = None;
         let Some(trial) = self.installation.record.trial.clone() else { return Ok(()) };
         tracing::warn!(member = trial.member, "rolling back");
         self.deadline = None;
@@ -147,7 +139,6 @@ impl Host {
             |other: &&Local| other.id() != trial.member && self.installation.has_lost(&other.id(), &trial.digest);
         let others = self.members.iter().filter(is_affected).try_for_each(|other| self.restart(other));
         let restarted = match self.members.iter().find(|local| local.id() == trial.member) {
-            Some(local) if local.role == Role::Worker => self.restart(local).and(first_edge::undo(&local.dir)),
             Some(local) => self.restart(local),
             None => Ok(()),
         };

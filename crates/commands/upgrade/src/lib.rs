@@ -5,7 +5,6 @@
 
 mod agent;
 mod callers;
-mod first_edge;
 mod host;
 mod installation;
 mod members;

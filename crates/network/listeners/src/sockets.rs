@@ -48,7 +48,7 @@ pub fn send(successor: &UnixStream) -> io::Result<()> {
     send_each(successor, &sockets)
 }
 
-pub fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) -> io::Result<()> {
+fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) -> io::Result<()> {
     for socket in sockets {
         let descriptors = [socket.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&descriptors)];

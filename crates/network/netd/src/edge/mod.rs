@@ -4,12 +4,10 @@
 //! sockets. The older process finishes its open connections and exits.
 
 mod link;
-mod stand_in;
 
 pub use link::Counters;
 pub(crate) use link::Link;
 pub use proxy::awaited;
-pub use stand_in::StandIn;
 
 use crate::{dns, health};
 use ipnet::IpNet;
