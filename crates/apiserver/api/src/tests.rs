@@ -7,7 +7,6 @@ mod costs;
 mod creators;
 mod guards;
 mod hooks;
-mod levels;
 mod lists;
 mod moves;
 mod parity;

@@ -60,7 +60,7 @@ impl Authenticator {
 
     fn keys(&self, view: &View) -> Result<Arc<Keys>, String> {
         let secret = view.get(&objects::token::signing_secret());
-        let secret = secret.ok_or("tokens require feature level 2; upgrade every master")?;
+        let secret = secret.ok_or("the leader has not created the signing key yet; try again")?;
         let mut cached = self.keys.lock();
         cached.take_if(|keys| keys.revision != secret.header.revision);
         Ok(cached.get_or_insert_with(|| Arc::new(Keys::of(secret))).clone())

@@ -12,8 +12,6 @@ pub use record::{Duty, Move, Phase, RECORD};
 pub use request::{RATE, Request, bytes_per_second, validate};
 pub use status::{STATUS, Stage, Status};
 
-/// The feature level from which the masters move volumes.
-pub const SINCE: u32 = 6;
 /// The worker can send and receive volumes.
 pub const CAPABILITY: &str = "volume-moves";
 /// On a Node whose host will not return. `balsa node retire --lost` sets it.

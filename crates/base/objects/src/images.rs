@@ -19,7 +19,6 @@ pub const RECORD: Kind = Kind {
     plural: "imagerecords",
     singular: "imagerecord",
     namespaced: true,
-    since: 5,
     read_only: Some("images are pushed to the registry"),
     ..crate::kinds::claim::NODE_PORT_CLAIM
 };

@@ -68,8 +68,6 @@ pub struct Kind {
     pub create_only: bool,
     /// The feature level (`state::FEATURE_LEVEL`) from which on every master knows it: none is created before.
     pub since: u32,
-    /// Discovery lists it below that level too, as earlier versions did.
-    pub listed_early: bool,
     /// Stored, and not served by the API.
     pub internal: bool,
     /// The path of its pod template; empty if it has none.
@@ -289,7 +287,6 @@ pub(crate) const BASE: Kind = Kind {
     read_only: None,
     create_only: false,
     since: 1,
-    listed_early: false,
     internal: false,
     template: "",
     tier: Tier::Cluster,
@@ -304,7 +301,6 @@ pub const CUSTOM: Kind = Kind {
     singular: "customresource",
     columns: &[Column { name: "Age", ty: "date", priority: 0, path: ".metadata.creationTimestamp" }],
     needs_revision: true,
-    since: 2,
     ..BASE
 };
 

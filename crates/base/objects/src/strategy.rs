@@ -9,8 +9,6 @@ pub trait Objects {
     fn get(&self, key: &Key) -> Option<&Arc<Record>>;
     /// The objects of a kind in all namespaces, in key order.
     fn all(&self, kind: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_>;
-    /// The feature level in force. A feature that older masters would mishandle stays off below its level.
-    fn feature_level(&self) -> u32;
 }
 
 /// Completes an object from the stored objects. `old` is `None` on creation.

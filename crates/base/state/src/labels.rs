@@ -121,8 +121,4 @@ impl Objects for View {
     fn all(&self, kind: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
         Box::new(self.list(kind, "", None))
     }
-
-    fn feature_level(&self) -> u32 {
-        self.state().feature_level()
-    }
 }

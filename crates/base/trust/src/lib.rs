@@ -13,8 +13,6 @@ use std::sync::Arc;
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "balsa-cluster";
-/// The feature level from which every master applies `Extras`.
-pub const SINCE: u32 = 3;
 /// The entry of the workers' feed that holds the step of the CA rotation.
 pub const FEED_KEY: &str = "trust";
 /// The gRPC metadata with which a master rejects the certificate of a retired worker.

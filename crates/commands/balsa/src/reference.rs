@@ -79,9 +79,8 @@ fn the_page_describes_every_command() {
 #[test]
 fn the_page_of_kinds_lists_every_served_kind() {
     let mut page = String::from(
-        "# Served kinds\n\nThis page is generated from the registry of kinds. CustomResourceDefinitions add further ones. \
-         An object can be\ncreated once the cluster has the feature level of its kind.\n\n\
-         | API version | Kind | Resource | Scope | Feature level | Notes |\n|---|---|---|---|---|---|\n",
+        "# Served kinds\n\nThis page is generated from the registry of kinds. CustomResourceDefinitions add further ones.\n\n\
+         | API version | Kind | Resource | Scope | Notes |\n|---|---|---|---|---|\n",
     );
     let mut all = Vec::from_iter(objects::registry::served());
     all.sort_by_key(|served| (served.group, served.version, served.kind.kind));
@@ -90,14 +89,7 @@ fn the_page_of_kinds_lists_every_served_kind() {
         let scope = if kind.namespaced { "Namespace" } else { "Cluster" };
         let notes = [(kind.read_only.is_some(), "Read-only"), (kind.create_only, "Not stored")];
         let note = notes.into_iter().find(|(applies, _)| *applies).map_or("", |(_, note)| note);
-        writeln!(
-            page,
-            "| `{version}` | {} | `{}` | {scope} | {} | {note} |",
-            kind.kind,
-            kind.plural,
-            kind.since.max(1)
-        )
-        .unwrap();
+        writeln!(page, "| `{version}` | {} | `{}` | {scope} | {note} |", kind.kind, kind.plural,).unwrap();
     }
     expect_test::expect_file!["../../../../docs/reference/kinds.md"].assert_eq(&page);
 }

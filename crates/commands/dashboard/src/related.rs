@@ -47,10 +47,6 @@ impl Objects for Related {
                 .take_while(move |one| one.key.kind == kind),
         )
     }
-
-    fn feature_level(&self) -> u32 {
-        u32::MAX
-    }
 }
 
 impl Related {

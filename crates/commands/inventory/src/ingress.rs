@@ -34,10 +34,6 @@ impl Objects for Referents {
     fn all(&self, kind: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
         Box::new(self.0.values().filter(move |record| record.key.kind == kind))
     }
-
-    fn feature_level(&self) -> u32 {
-        u32::MAX
-    }
 }
 
 /// How the proxy of `cluster` reads an Ingress. `None` if it does not serve it.

@@ -167,13 +167,6 @@ impl Host {
         if status.leader.is_empty() {
             bail!("the cluster has no leader; see \"Recover from quorum loss\" in docs/operations/runbooks.md");
         }
-        if status.feature_level < moves::SINCE {
-            bail!(
-                "this requires feature level {}, but the cluster is at level {}; upgrade every master first",
-                moves::SINCE,
-                status.feature_level
-            );
-        }
         let nodes = api.list(&inventory::resource("Node"))?;
         let named_master = status.members.iter().find(|member| member.name == name);
         let node = nodes.iter().find(|node| Object::of(node).name() == name);

@@ -100,7 +100,7 @@ impl Leader {
             let view = self.shared.writer.front.store.view();
             let secrets = view.list(registry::SECRET, acme::NAMESPACE, None).map(|secret| secret.key.clone());
             let orders: BTreeSet<Key> = secrets.filter(acme::is_order).chain(account::orphans(&view)).collect();
-            let found = contain::run(Unit::Reconcile, || Requests::of(&view, view.state().feature_level())).ok()?;
+            let found = contain::run(Unit::Reconcile, || Requests::of(&view)).ok()?;
             (found, Issuer::of(&view).unwrap_or_default(), orders)
         };
         let wanted: BTreeMap<&Key, String> =

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOSTS_MAX: usize = 100;
 /// As many as a Gateway can have listeners. Further Secrets are renewed if they exist.
 const SECRETS_PER_OBJECT_MAX: usize = 64;
-const FEATURE_LEVEL: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Request {
@@ -79,7 +78,6 @@ pub(crate) fn check_secret(secret: Secret) -> Result<(), String> {
 
 struct Collector<'a> {
     objects: &'a dyn Objects,
-    level: u32,
     hosts: Hosts,
     by_secret: BTreeMap<Key, Request>,
     problems: BTreeSet<(Key, String)>,
@@ -88,7 +86,6 @@ struct Collector<'a> {
 impl Collector<'_> {
     fn is_requested(&mut self, owner: &Record, object: &Value) -> bool {
         let problem = match acme::is_requested(object, self.objects) {
-            Ok(true) if self.level < FEATURE_LEVEL => format!("{ANNOTATION} needs feature level {FEATURE_LEVEL}"),
             Ok(is_requested) => return is_requested,
             Err(problem) => problem,
         };
@@ -174,7 +171,7 @@ impl Collector<'_> {
 }
 
 impl Requests {
-    pub(crate) fn of(objects: &dyn Objects, level: u32) -> Requests {
+    pub(crate) fn of(objects: &dyn Objects) -> Requests {
         let annotated = |kind| objects.all(kind).filter(|record| is_annotated(record));
         let custom = |plural| gateway::definition(objects, plural).into_iter().flat_map(|one| annotated(one.id));
         let mut problems = BTreeSet::new();
@@ -185,7 +182,7 @@ impl Requests {
             return Requests { requests: Vec::new(), problems };
         }
         let hosts = gateway::hosts(objects);
-        let mut collector = Collector { objects, level, hosts, by_secret: BTreeMap::new(), problems };
+        let mut collector = Collector { objects, hosts, by_secret: BTreeMap::new(), problems };
         for record in annotated(registry::INGRESS) {
             let ingress = record.value();
             if ingress_class::is_served(&ingress, objects) && collector.is_requested(record, &ingress) {
@@ -206,10 +203,6 @@ mod tests {
     struct Stored(Vec<Arc<Record>>);
 
     impl Objects for Stored {
-        fn feature_level(&self) -> u32 {
-            4
-        }
-
         fn get(&self, key: &Key) -> Option<&Arc<Record>> {
             self.0.iter().find(|record| record.key == *key)
         }
@@ -238,8 +231,8 @@ mod tests {
             self.with(Key::new(registry::INGRESS, namespace, name), ingress)
         }
 
-        fn found(&self, level: u32) -> (Vec<String>, String) {
-            let Requests { requests, problems } = Requests::of(self, level);
+        fn found(&self) -> (Vec<String>, String) {
+            let Requests { requests, problems } = Requests::of(self);
             let describe = |one: &Request| format!("{} {:?}", one.secret.namespace, Vec::from_iter(one.hosts.keys()));
             (requests.iter().map(describe).collect(), problems.into_iter().map(|(_, problem)| problem).collect())
         }
@@ -248,20 +241,19 @@ mod tests {
     #[test]
     fn ingresses_that_share_a_secret_share_a_certificate() {
         let stored = Stored::new().ingress("a", "one", &["x.test"]).ingress("a", "two", &["y.test", "x.test"]);
-        assert_eq!(stored.found(4), (vec![r#"a ["x.test", "y.test"]"#.into()], String::new()));
-        assert_eq!(stored.found(3), (vec![], "balsa.dev/acme needs feature level 4".repeat(2)));
+        assert_eq!(stored.found(), (vec![r#"a ["x.test", "y.test"]"#.into()], String::new()));
     }
 
     #[test]
     fn a_namespace_gets_no_certificate_for_the_host_of_another() {
-        let (requests, problems) = Stored::new().ingress("a", "i", &["x.test"]).ingress("b", "i", &["x.test"]).found(4);
+        let (requests, problems) = Stored::new().ingress("a", "i", &["x.test"]).ingress("b", "i", &["x.test"]).found();
         assert_eq!(requests, [r#"a ["x.test"]"#]);
         assert!(problems.contains("belongs to another namespace"), "{problems}");
     }
 
     #[test]
     fn a_wildcard_is_reported_and_the_other_hosts_are_ordered() {
-        let (requests, problems) = Stored::new().ingress("a", "i", &["*.test", "x.test"]).found(4);
+        let (requests, problems) = Stored::new().ingress("a", "i", &["*.test", "x.test"]).found();
         assert_eq!(requests, [r#"a ["x.test"]"#]);
         assert!(problems.contains("HTTP-01 cannot validate"), "{problems}");
     }
@@ -276,7 +268,7 @@ mod tests {
             let secret = json!({"metadata": {"annotations": annotations}});
             let stored =
                 Stored::new().ingress("a", "i", &["x.test"]).with(Key::new(registry::SECRET, "a", "tls"), secret);
-            let (requests, problems) = stored.found(4);
+            let (requests, problems) = stored.found();
             assert!(problems.contains(problem) && requests.len() == usize::from(problem.is_empty()), "{problems}");
         }
     }
@@ -287,7 +279,7 @@ mod tests {
             (0..500).map(|number| json!({"hosts": [format!("h{number}.test")], "secretName": format!("s{number}")})),
         );
         let ingress = json!({"metadata": {"annotations": {ANNOTATION: "true"}}, "spec": {"tls": tls}});
-        let (requests, problems) = Stored::new().with(Key::new(registry::INGRESS, "a", "i"), ingress).found(4);
+        let (requests, problems) = Stored::new().with(Key::new(registry::INGRESS, "a", "i"), ingress).found();
         assert!(requests.len() == SECRETS_PER_OBJECT_MAX && problems.contains("at most 64"), "{problems}");
     }
 }

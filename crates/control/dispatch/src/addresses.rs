@@ -17,12 +17,12 @@ pub const NAME: &str = api::admission::NETWORK;
 pub const CLUSTER_CIDRS: &str = "podCIDRs";
 /// `node.NAME`: the pieces of a node.
 const NODE_PREFIX: &str = "node.";
-/// A node's piece before feature level 4, which has a setting for it.
+/// A node's piece, unless a setting gives another size.
 const NODE_BITS_V4: u8 = 24;
 const NODE_BITS_V6: u8 = 64;
 /// Two nodes that come at once race for the same piece; each race is won by one.
 const RACES_MAX: usize = 100;
-/// From feature level 2 on, the ConfigMap gets no more entries than this.
+/// The ConfigMap gets no more entries than this.
 const LISTED_MAX: usize = 64;
 /// The pieces of a network that are searched for a claim.
 const PIECES_MAX: u32 = 20;
@@ -185,16 +185,14 @@ pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, n
         let exists = |name: &str| view.get(&Key::new(registry::NODE, "", name)).is_some();
         let mut given: BTreeMap<String, Vec<String>> = given.collect();
         let setting = objects::network::node_mask_size(stored.at("data").text(objects::network::NODE_CIDR_MASK_SIZE));
-        // A master of an earlier level would allocate overlapping subnets.
-        let bits = if view.state().feature_level() >= 4 { setting.unwrap_or(NODE_BITS_V4) } else { NODE_BITS_V4 };
+        let bits = setting.unwrap_or(NODE_BITS_V4);
         let divide = |text: &String| {
             let claimed = view.list(registry::SUBNET_CLAIM, "", None).map(|claim| claim.key.name.as_str());
             Some(Network::new(parse(text)?, bits, given.values().flatten().map(String::as_str).chain(claimed)))
         };
         let networks: Vec<Network> = cluster_cidrs(&view).iter().filter_map(divide).collect();
         let has_claims = view.list(registry::SUBNET_CLAIM, "", None).next().is_some();
-        let is_large =
-            view.state().feature_level() >= 2 && (has_claims || given.len() >= LISTED_MAX) && !given.contains_key(name);
+        let is_large = (has_claims || given.len() >= LISTED_MAX) && !given.contains_key(name);
         let claimed = is_large.then(|| claim(&networks, &given, &view, name)).flatten();
         if claimed.is_none() && turn.is_none() {
             drop(view);

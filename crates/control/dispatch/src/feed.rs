@@ -41,7 +41,6 @@ pub(crate) const KINDS: [KindId; 14] = [
 pub(crate) struct Feed {
     entries: BTreeMap<Key, Bytes>,
     has_policies: bool,
-    level: u32,
     /// (Secret, Ingress) for each reference of a served Ingress.
     secrets: BTreeSet<(Key, Key)>,
     /// The same for annotations. The entry of the Ingress holds what it needs of the Secret.
@@ -128,9 +127,8 @@ impl Feed {
 
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
-        // The level decides which annotations and Gateway API kinds are in effect.
         let has_new_encoding = self.blobs.update(view, changed.as_ref());
-        let changed = if self.level == view.state().feature_level() && !has_new_encoding { changed } else { None };
+        let changed = if !has_new_encoding { changed } else { None };
         let denied_before = self.update_hosts(view, changed.as_ref());
         let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
         changes.extend(self.evicted.update(view, changed.as_ref()));
@@ -161,7 +159,7 @@ impl Feed {
         if keys.iter().any(|key| key.kind == registry::INGRESS_CLASS) {
             rescan.insert(registry::INGRESS);
         }
-        if std::mem::replace(&mut self.level, view.state().feature_level()) != self.level || !rescan.is_empty() {
+        if !rescan.is_empty() {
             keys.insert(network::key());
         }
         if keys.contains(&objects::edge::key()) || keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
@@ -234,12 +232,11 @@ impl Feed {
         };
         match record.key.kind {
             registry::CONFIG_MAP if record.key == network::key() => {
-                let has_services = self.level >= registry::must(registry::SERVICE).since;
                 let edge = objects::edge::Settings::of(view);
                 encode(netplan::model::Settings {
                     edge,
                     encryption: self.switch.entry.clone(),
-                    ..project::settings(&network::Settings::of(view), has_services)
+                    ..project::settings(&network::Settings::of(view))
                 })
             }
             registry::NODE => encode(crate::tunnels::project(view, record)?),

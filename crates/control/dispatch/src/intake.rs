@@ -20,9 +20,6 @@ const RACES_MAX: usize = 10;
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
 pub(crate) const SESSION: &str = "balsa.dev/session";
 
-/// The feature level from which pods do not carry the number of their last report. Older masters rely on it.
-const UNNUMBERED_SINCE: u32 = 3;
-
 /// What a worker sends becomes part of an object that everybody reads: its fields must have their types.
 fn parse(what: &str, schema: &str, bytes: &[u8]) -> Result<Value, Status> {
     let value = serde_json::from_slice(bytes).map_err(|error| Status::bad_request(format!("{what}: {error}")))?;
@@ -335,17 +332,15 @@ pub(crate) async fn pod_status(
         if !is_boot(view, node, boot_id) {
             return Err(store::Error::Unavailable(format!("the worker on node {node} has restarted")));
         }
-        let is_unnumbered = view.state().feature_level() >= UNNUMBERED_SINCE;
         // Within a session, a pod's reports arrive one at a time.
-        if is_unnumbered && is_superseded(view, node, hello) {
+        if is_superseded(view, node, hello) {
             return Err(store::Error::Unavailable(format!("the worker on node {node} has a newer session")));
         }
         let indexed = Indexed::new(record);
         let stored = indexed.view::<Pod>();
         let mut status = with_foreign_conditions(&status, stored.status());
         crate::tunnels::show_pod_addresses(view, node, &mut status);
-        let changes_only_status = is_unnumbered
-            && record.header.deletion.is_none()
+        let changes_only_status = record.header.deletion.is_none()
             && stored.annotation(OBSERVATION).is_none()
             && stored.spec().readiness_gates().is_empty();
         if changes_only_status {
@@ -358,17 +353,7 @@ pub(crate) async fn pod_status(
             }));
         }
         let mut pod = record.value();
-        if is_unnumbered {
-            remove_observation(&mut pod);
-        } else {
-            // An older report of the same worker process, come late through another session.
-            let stored = pod.annotation(OBSERVATION).and_then(|text| text.split_once('/'));
-            if stored.is_some_and(|(boot, n)| boot == boot_id && n.parse::<u64>().is_ok_and(|n| n >= report.sequence)) {
-                return Ok(None);
-            }
-            let observation = format!("{boot_id}/{}", report.sequence);
-            pod.object("metadata.annotations").insert(OBSERVATION.into(), observation.into());
-        }
+        remove_observation(&mut pod);
         if report.stopped && record.header.deletion.is_some() {
             pod.set("metadata.deletionGracePeriodSeconds", 0);
             if record.header.finalizers.is_empty() {

@@ -52,9 +52,6 @@ impl Usage {
 /// Marks the autoscalers of the backends for which requests wait.
 pub(crate) async fn wake_autoscalers(front: front::Front, awaited: Vec<protos::dispatch::Backend>) {
     use controllers::autoscaler::waking;
-    if front.store.view().state().feature_level() < 4 {
-        return;
-    }
     for backend in awaited {
         let sleepers = waking::sleepers(&front.store.view(), &backend.namespace, &backend.ingress, &backend.service);
         for key in sleepers {

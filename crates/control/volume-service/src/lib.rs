@@ -140,9 +140,7 @@ pub async fn finish_task(front: &Front, node: &str, task: &pb::VolumeTask) -> Re
 
 /// Responds to a call about a driver, or to a worker of level 4 about a job.
 pub async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
-    let result = if front.store.view().state().feature_level() < 4 {
-        Err("volume drivers need feature level 4".into())
-    } else if let Ok(about_job) = serde_json::from_slice::<level4::Call>(&call.body) {
+    let result = if let Ok(about_job) = serde_json::from_slice::<level4::Call>(&call.body) {
         let (job, request) = about_job.into_request();
         level4::encode_response(perform_job(front, node, job, request).await)
     } else {

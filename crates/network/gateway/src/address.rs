@@ -33,8 +33,7 @@ pub(crate) fn is_own(gateway: Gateway, objects: &dyn Objects) -> bool {
         return true;
     }
     let is_open = gateway.status().listeners().is_empty() || !gateway.spec().addresses().is_empty();
-    // An older master would serve the Gateway on the workers' addresses.
-    is_open && objects.feature_level() >= 4 && !Settings::of(objects).load_balancer_pool.is_empty()
+    is_open && !Settings::of(objects).load_balancer_pool.is_empty()
 }
 
 fn requested(gateway: Gateway, objects: &dyn Objects) -> Result<Option<IpAddr>, String> {

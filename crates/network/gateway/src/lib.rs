@@ -99,11 +99,6 @@ impl<'a> Kinds<'a> {
         });
         gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
         let of_kind = |kind: RouteKind| all(kind.plural()).into_iter().map(move |route| (kind, route));
-        if objects.feature_level() < 4 {
-            // Older masters ignore the other kinds, and every master must send its workers the same routes.
-            let routes = of_kind(RouteKind::Http).collect();
-            return Kinds { classes, gateways, routes, grants, ..Kinds::default() };
-        }
         let routes = RouteKind::ALL.into_iter().flat_map(of_kind).collect();
         Kinds { classes, gateways, listener_sets, routes, grants, policies }
     }

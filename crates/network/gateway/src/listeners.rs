@@ -80,19 +80,13 @@ impl<'a> Slot<'a> {
         let (family, protocol, is_terminated) = match (spec.protocol(), spec.tls().mode() == "Passthrough") {
             ("HTTP", _) => (Some(Family::Http), Protocol::Http, false),
             ("HTTPS", false) => (Some(Family::Tls), Protocol::Http, true),
-            _ if world.objects.feature_level() < 4 => (None, Protocol::Http, false),
             ("TLS", is_passthrough) => (Some(Family::Tls), Protocol::Tls, !is_passthrough),
             ("TCP", _) => (Some(Family::Tcp), Protocol::Tcp, false),
             ("UDP", _) => (Some(Family::Udp), Protocol::Udp, false),
             _ => (None, Protocol::Http, false),
         };
         let port = spec.port().and_then(|port| port.try_into().ok()).unwrap_or(0);
-        let supported = if world.objects.feature_level() < 4 {
-            "HTTP or HTTPS; TLS, TCP and UDP need feature level 4"
-        } else {
-            "HTTP, HTTPS, TLS, TCP or UDP"
-        };
-        let unsupported = || ("UnsupportedProtocol", format!("the protocol must be {supported}"));
+        let unsupported = || ("UnsupportedProtocol", "the protocol must be HTTP, HTTPS, TLS, TCP or UDP".to_string());
         let mut slot = Slot {
             owner,
             spec: spec.to_value(),

@@ -8,10 +8,6 @@ use objects::ValueExt;
 struct Stored(Vec<Arc<Record>>);
 
 impl Objects for Stored {
-    fn feature_level(&self) -> u32 {
-        4
-    }
-
     fn get(&self, key: &Key) -> Option<&Arc<Record>> {
         self.0.iter().find(|record| record.key == *key)
     }
@@ -206,33 +202,6 @@ fn a_listener_with_a_malformed_certificate_is_not_programmed() {
             "workers keep the previous certificate"
         );
     }
-}
-
-#[test]
-fn listeners_for_other_protocols_than_http_need_feature_level_4() {
-    struct Level3;
-    impl Objects for Level3 {
-        fn feature_level(&self) -> u32 {
-            3
-        }
-
-        fn get(&self, _: &Key) -> Option<&Arc<Record>> {
-            None
-        }
-
-        fn all(&self, _: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
-            Box::new(std::iter::empty())
-        }
-    }
-    let listeners =
-        json!([{"name": "http", "port": 80, "protocol": "HTTP"}, {"name": "tcp", "port": 53, "protocol": "TCP"}]);
-    let gateway =
-        record(KindId(KindId::CUSTOM.start), "n", "g", json!({"gatewayClassName": CLASS, "listeners": listeners}));
-    let resolution = resolve_among(&Level3, Kinds { gateways: vec![&gateway], ..Kinds::default() });
-    let accepted = |i: usize| &resolution.statuses.last().unwrap().1["listeners"][i]["conditions"][0];
-    assert_eq!([accepted(0).text("status"), accepted(1).text("status")], ["True", "False"]);
-    assert!(accepted(1).text("message").contains("feature level 4"), "{}", accepted(1));
-    assert!(resolution.gateways.values().all(|served| served.newer_listeners.is_empty()));
 }
 
 #[test]

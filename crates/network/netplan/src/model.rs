@@ -41,7 +41,6 @@ impl fmt::Display for Protocol {
 #[serde(default)]
 pub struct Settings {
     pub pod_cidrs: Vec<IpNet>,
-    /// Empty while the cluster has no Services, below feature level 2.
     pub service_cidrs: Vec<IpNet>,
     pub dns: Option<IpAddr>,
     pub always_vxlan: bool,

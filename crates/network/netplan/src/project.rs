@@ -40,11 +40,11 @@ fn number<T: TryFrom<i64>>(value: Option<i64>) -> Option<T> {
     value.filter(|number| *number != 0)?.try_into().ok()
 }
 
-pub fn settings(settings: &network::Settings, has_services: bool) -> model::Settings {
+pub fn settings(settings: &network::Settings) -> model::Settings {
     model::Settings {
         pod_cidrs: settings.pod_cidrs.clone(),
-        service_cidrs: if has_services { settings.routed_cidrs() } else { Vec::new() },
-        dns: settings.dns_address().filter(|_| has_services),
+        service_cidrs: settings.routed_cidrs(),
+        dns: settings.dns_address(),
         always_vxlan: settings.always_vxlan,
         stub_domains: settings.stub_domains.clone(),
         edge: Default::default(),

@@ -7,8 +7,6 @@ use objects::{KindId, registry};
 use state::Txn;
 use std::io;
 
-/// The first feature level whose masters can read these entries.
-pub(crate) const LEVEL: u32 = 5;
 pub(crate) const VERSION: u8 = 2;
 /// A smaller transaction repeats too little.
 const BYTES_MIN: usize = 4 << 10;
@@ -23,11 +21,11 @@ const KINDS: [KindId; 6] = [
 ];
 
 impl Command {
-    /// Like `new`, but compressed if the feature level allows it and it saves a quarter. Such a command cannot be forwarded.
-    pub(crate) fn compact(txn: &Txn, feature_level: u32) -> Command {
+    /// Like `new`, but compressed if that saves a quarter. Such a command cannot be forwarded.
+    pub(crate) fn compact(txn: &Txn) -> Command {
         let plain = Command::new(txn);
         let size = plain.txn.len();
-        let is_allowed = feature_level >= LEVEL && txn.ops.iter().all(|op| KINDS.contains(&op.key().kind));
+        let is_allowed = txn.ops.iter().all(|op| KINDS.contains(&op.key().kind));
         if !is_allowed || size < BYTES_MIN || plain.fits().is_err() {
             return plain;
         }
@@ -80,8 +78,8 @@ pub(crate) mod tests {
         Txn { ops: (0..n).map(create).collect(), ..Txn::default() }
     }
 
-    fn entry(txn: &Txn, level: u32) -> Bytes {
-        entry_to_bytes(&Entry { log_id: id(7), payload: EntryPayload::Normal(Command::compact(txn, level)) })
+    fn entry(txn: &Txn) -> Bytes {
+        entry_to_bytes(&Entry { log_id: id(7), payload: EntryPayload::Normal(Command::compact(txn)) })
     }
 
     fn read(bytes: Vec<u8>) -> io::Result<Txn> {
@@ -94,7 +92,7 @@ pub(crate) mod tests {
     #[test]
     fn a_plan_shrinks_but_keeps_its_weight() {
         let txn = plan(registry::POD, 50);
-        let bytes = entry(&txn, LEVEL);
+        let bytes = entry(&txn);
         assert_eq!(weight(&bytes), Command::new(&txn).txn.len());
         assert!(bytes.len() * 10 < weight(&bytes));
         assert_eq!(read(bytes.to_vec()).unwrap(), txn);
@@ -108,17 +106,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn secrets_small_plans_and_earlier_levels_are_not_compressed() {
+    fn secrets_and_small_plans_are_not_compressed() {
         let mut mixed = plan(registry::POD, 50);
         mixed.ops.extend(plan(registry::SECRET, 1).ops);
-        for (txn, level) in [(mixed, LEVEL), (plan(registry::POD, 1), LEVEL), (plan(registry::POD, 50), LEVEL - 1)] {
-            assert_eq!(split(&entry(&txn, level)), None);
+        for txn in [mixed, plan(registry::POD, 1)] {
+            assert_eq!(split(&entry(&txn)), None);
         }
     }
 
     #[test]
     fn a_truncated_entry_or_a_wrong_size_is_rejected() {
-        let bytes = entry(&plan(registry::POD, 8), LEVEL);
+        let bytes = entry(&plan(registry::POD, 8));
         for end in 0..bytes.len() {
             assert!(read(bytes[..end].to_vec()).is_err(), "{end}");
         }

@@ -6,7 +6,6 @@
 
 use crate::aside::aside;
 use crate::codec;
-use crate::compression;
 use crate::disk::{self, Disk, Origin, REMEDY, Row};
 use crate::hashes::{Hashes, Hashing};
 use crate::types::{
@@ -159,10 +158,6 @@ impl Machine {
         let mut events = Vec::new();
         let outcome = match entry.payload {
             EntryPayload::Blank => Outcome::Applied(Vec::new()),
-            // An earlier build cannot read it, so neither may a master that is started with that build's level.
-            EntryPayload::Normal(command) if command.expanded.is_some() && self.knows < compression::LEVEL => {
-                return Err(invalid(snapshot::Error::FeatureLevel { needs: compression::LEVEL, knows: self.knows }));
-            }
             EntryPayload::Normal(command) => {
                 let txn = command.txn()?;
                 let applied = self.published.change(|state| state.apply(leader_id(&entry.log_id), &txn));

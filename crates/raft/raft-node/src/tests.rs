@@ -712,21 +712,20 @@ fn a_peer_that_is_back_waits_200_ms_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plans_are_compressed_from_level_5_and_survive_a_restart() {
-    for level in [4, 5] {
-        let disk = Arc::new(MemoryDisk::default());
-        let node = boot_as(disk.clone(), level).await.unwrap();
-        node.initialize(Member { feature_level: level, ..Member::default() }).await.unwrap();
-        let leader = node.store().leadership().wait_for(|now| now.active.is_some()).await.unwrap().active.unwrap();
-        let plan = crate::compression::tests::plan(registry::POD, 50);
-        node.store().propose_as(leader, plan.clone()).await.unwrap();
-        let (_, last) = disk.last(b"L", b"M").unwrap().unwrap();
-        assert_eq!(last.len() < plan.object_bytes(), level == 5);
-        node.shutdown().await;
-        assert!(open_log(&disk, Checkpoints::default()).unwrap().n_bytes_open(0) > plan.object_bytes() as u64);
+async fn plans_are_compressed_and_survive_a_restart() {
+    let level = state::FEATURE_LEVEL;
+    let disk = Arc::new(MemoryDisk::default());
+    let node = boot_as(disk.clone(), level).await.unwrap();
+    node.initialize(Member { feature_level: level, ..Member::default() }).await.unwrap();
+    let leader = node.store().leadership().wait_for(|now| now.active.is_some()).await.unwrap().active.unwrap();
+    let plan = crate::compression::tests::plan(registry::POD, 50);
+    node.store().propose_as(leader, plan.clone()).await.unwrap();
+    let (_, last) = disk.last(b"L", b"M").unwrap().unwrap();
+    assert!(last.len() < plan.object_bytes());
+    node.shutdown().await;
+    assert!(open_log(&disk, Checkpoints::default()).unwrap().n_bytes_open(0) > plan.object_bytes() as u64);
 
-        let node = boot_as(disk, level).await.unwrap();
-        node.store().leadership().wait_for(|now| now.active.is_some()).await.unwrap();
-        assert_eq!(node.store().view().list(registry::POD, "", None).count(), 50);
-    }
+    let node = boot_as(disk, level).await.unwrap();
+    node.store().leadership().wait_for(|now| now.active.is_some()).await.unwrap();
+    assert_eq!(node.store().view().list(registry::POD, "", None).count(), 50);
 }

@@ -176,7 +176,7 @@ fn live(mut pod: Value, mut now: Timestamp, rng: &mut Rng) -> Value {
 fn plan_network(view: &View) {
     let (mut cluster, mut dirty, mut local) =
         (Cluster::default(), Dirty::default(), Local { node: "a".into(), ..Local::default() });
-    cluster.settings = project::settings(&objects::network::Settings::of(view), true);
+    cluster.settings = project::settings(&objects::network::Settings::of(view));
     cluster.gateways = gateway::resolve(view).gateways;
     for record in view.state().records_after(None) {
         let Key { kind, namespace, name } = &record.key;

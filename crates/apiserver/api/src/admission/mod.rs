@@ -3,14 +3,13 @@
 pub(crate) mod delegation;
 pub mod hooks;
 pub(crate) mod label_keys;
-mod level_4;
 pub(crate) mod move_requests;
 pub(crate) mod pod_security;
 pub mod quota;
 
 use authz::{Attributes, Identity, Verdict};
 use objects::resources::sizes;
-use objects::views::{LimitRange, Pod, PriorityClass, ServiceAccount};
+use objects::views::{Pod, PriorityClass, ServiceAccount};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
 
@@ -42,8 +41,7 @@ pub(crate) fn is_needed(key: &Key) -> bool {
 
 pub(crate) fn check_new_pod(pod: &Value, view: &View) -> Result<(), Status> {
     pod_security::enforce(Pod::of(pod), view)?;
-    admit_exclusive_claims(pod, view)?;
-    admit_features(pod, view)
+    admit_exclusive_claims(pod, view)
 }
 
 /// Draws UIDs until the ID that follows from it has no claim, no objects and no history.
@@ -106,26 +104,6 @@ pub(crate) fn validate_schemas(
         custom::check_definition(object, old, errors);
     }
     crate::hooks::check_expressions(kind, object, errors);
-    if kind.id == registry::LIMIT_RANGE && has_defaults_for_claims(LimitRange::of(object)) {
-        // An older master would give these defaults to containers.
-        require_level(view, 6, "a LimitRange with defaults for claims")?;
-    }
-    level_4::require(kind, object, old, view)
-}
-
-fn has_defaults_for_claims(range: LimitRange) -> bool {
-    let mut of_claims = range.spec().limits().iter().filter(|limit| limit.type_() == "PersistentVolumeClaim");
-    of_claims.any(|limit| limit.default().is_set() || limit.default_request().is_set())
-}
-
-/// Fails while the cluster may have a master that would mishandle `what`.
-pub(crate) fn require_level(view: &View, needed: u32, what: &str) -> Result<(), Status> {
-    let level = view.state().feature_level();
-    if level < needed {
-        let why =
-            format!("{what} needs feature level {needed}, but the cluster is at level {level}; upgrade all masters");
-        return Err(Status::unavailable(why));
-    }
     Ok(())
 }
 
@@ -406,21 +384,6 @@ fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
         None => Value::Null,
     };
     objects::kinds::runtime_class::apply(&class, pod).map_err(rejected)
-}
-
-/// Older masters keep a pod with a user namespace, an image volume or a CSI volume from its worker, but not one with the
-/// other features.
-fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
-    use objects::features::{Feature, of_spec};
-    match of_spec(Pod::of(pod)).iter().find(|feature| {
-        !matches!(
-            feature,
-            Feature::UserNamespaces | Feature::ImageVolumes | Feature::ImageSubPaths | Feature::VolumeDrivers
-        )
-    }) {
-        Some(feature) => require_level(view, 3, &format!("a pod with the feature {}", feature.capability())),
-        None => Ok(()),
-    }
 }
 
 /// A PriorityClass, read once for each revision.

@@ -40,7 +40,6 @@ pub(crate) fn check(
     if old.and_then(moves::Request::of).as_ref() == Some(&request) {
         return Ok(Vec::new());
     }
-    super::require_level(view, moves::SINCE, "moving a volume")?;
     let annotation = request.annotation().0;
     let field = format!("metadata.annotations[{annotation}]");
     let mut plan = match view.get(&Key::new(kind.id, claim.namespace(), claim.name())) {

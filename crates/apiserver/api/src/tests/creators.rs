@@ -30,16 +30,6 @@ fn the_creator_is_hidden_survives_a_snapshot_and_is_named_until_another_client_w
 }
 
 #[test]
-fn no_creator_is_stored_at_feature_level_1() {
-    let mut cluster = Cluster { state: State::before_first_entry(), rng: Rng::new(1) };
-    cluster.state.raise(1);
-    let mut create = request(Verb::Create, "namespaces", "", json!({"metadata": {"name": "n"}}));
-    create.origin.user_agent = "maker".into();
-    cluster.object(&create);
-    assert_eq!(cluster.view().get(&Key::new(registry::NAMESPACE, "", "n")).unwrap().creator, None);
-}
-
-#[test]
 fn a_rest_client_with_a_versioned_user_agent_is_recorded_at_once() {
     let mut create = by("operator/v1.2 (linux)", Verb::Create, None, "1");
     create.origin.path = "/api/v1/namespaces/default/configmaps".into();

@@ -404,3 +404,13 @@ fn the_scopes_of_a_quota_can_only_be_reordered() {
     assert!(cluster.run(&change(&["BestEffort", "Terminating"])).is_ok());
     assert_eq!(cluster.run(&change(&["BestEffort"])).unwrap_err().code, 422);
 }
+
+#[test]
+fn defaults_for_claims_reach_no_container() {
+    let limit = json!({"type": "PersistentVolumeClaim", "max": {"storage": "2Gi"}, "default": {"storage": "1Gi"}});
+    let range = json!({"metadata": {"name": "a"}, "spec": {"limits": [limit]}});
+    let mut cluster = Cluster::new();
+    cluster.object(&request(Verb::Create, "limitranges", "", range));
+    let pod = cluster.object(&request(Verb::Create, "pods", "", pod("a")));
+    assert!(!pod["spec"]["containers"].to_string().contains("storage"), "{pod}");
+}

@@ -102,9 +102,7 @@ pub(super) fn track_creation(
 /// Stores only the name of any other creator, until a second client changes the object.
 pub(super) fn note_creator(request: &Request, view: &View, op: &mut Op) {
     match (op, manager(request)) {
-        (Op::Create { object, .. }, Some(name))
-            if request.patch.is_none() && !names_itself(request) && view.state().feature_level() >= 2 =>
-        {
+        (Op::Create { object, .. }, Some(name)) if request.patch.is_none() && !names_itself(request) => {
             *object = record::with_creator(object, name);
         }
         (Op::Update { key, object, .. }, name) if request.subresource != "status" && request.verb != Verb::Delete => {

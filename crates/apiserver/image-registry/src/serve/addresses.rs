@@ -12,8 +12,6 @@ use state::{Check, Op, Outcome, Txn, View};
 /// Of one namespace. None is dropped, because running pods can use it.
 const ADDRESSES_MAX: usize = 64;
 const ATTEMPTS_MAX: usize = 5;
-/// Older masters do not keep an image that a template names in this way.
-const SINCE: u32 = 6;
 
 impl Registry {
     /// `None` unless this master's certificate has the host name. A client can send any name, such as `docker.io`.
@@ -38,7 +36,7 @@ impl Registry {
         let old = view.get(&key);
         let mut addresses = old.and_then(|old| old.decode::<PushAddresses>().ok()).unwrap_or_default().addresses;
         let is_due = addresses.get(&address).map_or(addresses.len() < ADDRESSES_MAX, |known| *known < scope);
-        if !is_due || view.state().feature_level() < SINCE {
+        if !is_due {
             return None;
         }
         addresses.insert(address, scope);

@@ -70,10 +70,6 @@ impl Registry {
         let content = String::from_utf8(bytes).map_err(|_| oci::Error::Manifest("it must be UTF-8".into()))?;
         let parse = || Manifest::parse(content.as_bytes(), call.header(header::CONTENT_TYPE).unwrap_or(""));
         let manifest = self.compute(&repository.namespace, parse).await?;
-        if manifest.is_index() && !manifest.blobs.is_empty() && self.front.store.view().state().feature_level() < 6 {
-            let why = "an index that lists layers needs feature level 6; export the cache with image-manifest=true";
-            return Err(oci::Error::Manifest(why.into()).into());
-        }
         self.record_address(call, &repository.namespace).await?;
         let push = Push { reference, digest, content, manifest };
         let mut stored = self.store_manifest(repository, &push).await;

@@ -24,7 +24,7 @@ use front::listen::Caller;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt;
-use objects::{Key, images, registry};
+use objects::{Key, registry};
 use oci::{Digest, Repository};
 use state::View;
 use std::sync::Arc;
@@ -94,12 +94,6 @@ fn created(location: String, digest: Digest) -> Response {
 
 /// What a push needs, checked before it sends any data.
 fn require_writable(view: &View, namespace: &str) -> Result<(), Error> {
-    let (needed, level) = (images::RECORD.since, view.state().feature_level());
-    if level < needed {
-        return Err(Error::Denied(format!(
-            "the registry needs feature level {needed}, but the cluster is at level {level}; upgrade all masters"
-        )));
-    }
     match view.get(&Key::new(registry::NAMESPACE, "", namespace)) {
         Some(found) if found.header.deletion.is_none() => Ok(()),
         _ => Err(Error::NoNamespace(namespace.into())),

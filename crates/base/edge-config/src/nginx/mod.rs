@@ -29,7 +29,7 @@ pub const PASSTHROUGH: &str = "balsa.dev/enable-ssl-passthrough";
 const OWN: &[&str] = &[AUTH_VERIFY, HSTS, PASSTHROUGH, UNDERSCORES];
 /// The proxy goes through a list for each request.
 const LIST_ITEMS_MAX: usize = 1_000;
-/// On a worker of feature level 4, each path has a copy of the options.
+/// Limits the size of the options times the number of paths.
 const EXPANDED_BYTES_MAX: usize = 16 << 20;
 /// (former name, current name).
 const RENAMED: [(&str, &str); 2] =
@@ -190,9 +190,6 @@ fn nginx_annotations(object: &Value) -> impl Iterator<Item = (String, String)> {
 
 /// Reads the annotations of an Ingress. Those of its IngressClass are defaults.
 pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
-    if objects.feature_level() < 4 {
-        return unapplied(ingress);
-    }
     let class = ingress_class::class_of(ingress).map(String::from).or_else(|| ingress_class::default_class(objects));
     let class = class.and_then(|name| objects.get(&Key::new(registry::INGRESS_CLASS, "", &name)));
     let class = class.map(|record| record.value()).unwrap_or_default();
@@ -215,15 +212,6 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     reading.is_closed |= foreign::is_closed(&rest);
     reading.problems.extend(foreign::problems(&rest));
     reading
-}
-
-/// The reading of older masters, which apply none of the annotations. Every master must send its workers the same routes.
-fn unapplied(ingress: &Value) -> Reading {
-    let mut problems = foreign::problems(ingress);
-    if nginx_annotations(ingress).next().is_some() {
-        problems.push(format!("the annotations {PREFIX}* need feature level 4; upgrade all masters"));
-    }
-    Reading { is_closed: foreign::is_closed(ingress), problems, ..Reading::default() }
 }
 
 fn check_paths(reader: &mut Reader, options: &Options) {

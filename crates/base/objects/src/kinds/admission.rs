@@ -29,7 +29,6 @@ pub const VALIDATING_WEBHOOKS: Kind = Kind {
     validate: validate_webhooks,
     needs_revision: true,
     generation_of: &["webhooks"],
-    since: 2,
     ..BASE
 };
 

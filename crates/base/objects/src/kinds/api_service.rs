@@ -27,7 +27,6 @@ pub const KIND: Kind = Kind {
     row,
     default: |object| super::admission::default_client(&mut object["spec"]),
     validate,
-    since: 2,
     strategy: Strategy { prepare_create, ..Strategy::DEFAULT },
     ..BASE
 };

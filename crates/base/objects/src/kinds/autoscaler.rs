@@ -57,7 +57,6 @@ pub const KIND: Kind = Kind {
     default,
     validate,
     tier: Tier::Application,
-    since: 2,
     ..BASE
 };
 

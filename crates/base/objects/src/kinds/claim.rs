@@ -25,7 +25,6 @@ pub const IP_ADDRESS: Kind = Kind {
     row,
     validate: validate_address,
     validate_update: |new, old, errors| crate::validate::immutable(new, old, "spec.parentRef", errors),
-    since: 2,
     ..BASE
 };
 

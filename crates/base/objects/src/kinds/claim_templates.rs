@@ -9,8 +9,6 @@ use crate::views::{PersistentVolumeClaim, StatefulSet, StorageClass};
 use crate::{FieldErrors, Key, Status, Value, registry};
 use std::collections::BTreeSet;
 
-/// The feature level whose controller expands the claims.
-pub const GROWTH_SINCE: u32 = 6;
 /// On a StatefulSet: the names of the templates whose request was raised, separated by commas. The masters maintain it.
 pub const GROWN: &str = "balsa.dev/grown-claim-templates";
 const PATH: &str = "spec.volumeClaimTemplates";
@@ -53,9 +51,6 @@ pub(super) fn validate_update(new: StatefulSet, old: StatefulSet, errors: &mut F
 
 /// Why the claims of a template cannot grow.
 fn obstacle(template: PersistentVolumeClaim, objects: &dyn Objects) -> Option<String> {
-    if objects.feature_level() < GROWTH_SINCE {
-        return Some(format!("a larger request needs feature level {GROWTH_SINCE}; upgrade all masters"));
-    }
     let mut claim = template.to_value();
     storage::assign_default_class(&mut claim, objects);
     let name = storage::class_name(&claim);

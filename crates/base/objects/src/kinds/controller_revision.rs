@@ -22,7 +22,6 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update: |new, old, errors| validate::immutable(new, old, "data", errors),
     tier: Tier::Observed,
-    since: 2,
     ..BASE
 };
 

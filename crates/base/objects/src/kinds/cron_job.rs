@@ -49,7 +49,6 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     template: TEMPLATE,
     tier: Tier::Application,
-    since: 2,
     ..BASE
 };
 

@@ -12,7 +12,7 @@ use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use k8s_openapi::api as k;
 
 pub const ATTRIBUTES_PROTECTION: &str = "kubernetes.io/vac-protection";
-const CLUSTER_WIDE: Kind = Kind { namespaced: false, since: 2, strategy: Strategy::RETURNS_DELETED, ..BASE };
+const CLUSTER_WIDE: Kind = Kind { namespaced: false, strategy: Strategy::RETURNS_DELETED, ..BASE };
 
 fn immutable(new: &Value, old: &Value, paths: &[&str], errors: &mut FieldErrors) {
     paths.iter().for_each(|path| validate::immutable(new, old, path, errors));
@@ -157,9 +157,8 @@ pub const VOLUME_ATTRIBUTES_CLASS: Kind = Kind {
     singular: "volumeattributesclass",
     short_names: &["vac"],
     strategy: Strategy {
-        admit: |class, old, objects, _| {
-            // An older leader would never remove it.
-            if old.is_none() && objects.feature_level() >= 5 {
+        admit: |class, old, _, _| {
+            if old.is_none() {
                 crate::storage::add_finalizer(class, ATTRIBUTES_PROTECTION);
             }
             Ok(())

@@ -57,7 +57,6 @@ pub const KIND: Kind = Kind {
         },
         ..Strategy::DEFAULT
     },
-    since: 2,
     ..BASE
 };
 

@@ -46,7 +46,6 @@ pub const KIND: Kind = Kind {
     validate_status: |new, _, errors| validate_stored_versions(new, errors),
     needs_revision: true,
     generation_of: &["spec"],
-    since: 2,
     strategy: Strategy {
         claims: Some(|crd| {
             vec![Key::new(registry::KIND_ID_CLAIM, "", &id_of(CustomResourceDefinition::of(crd).uid()).0.to_string())]

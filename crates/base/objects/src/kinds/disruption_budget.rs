@@ -36,7 +36,6 @@ pub const KIND: Kind = Kind {
     validate,
     generation_of: &["spec"],
     tier: Tier::Application,
-    since: 2,
     name_rule: crate::validate::NameRule::PathSegment,
     ..BASE
 };

@@ -37,7 +37,6 @@ pub const KIND: Kind = Kind {
     generation_of: &["endpoints", "ports", "metadata.labels"],
     // A writer of endpoints can direct an Ingress to pods of any namespace.
     tier: Tier::Observed,
-    since: 2,
     ..BASE
 };
 

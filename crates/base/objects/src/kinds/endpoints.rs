@@ -25,7 +25,6 @@ pub const KIND: Kind = Kind {
     validate,
     // A writer of endpoints can direct an Ingress to pods of any namespace.
     tier: Tier::Observed,
-    since: 2,
     strategy: Strategy::CREATES_ON_UPDATE,
     ..BASE
 };

@@ -11,7 +11,7 @@ use k8s_openapi::api as k;
 const FLOWS: &str = "each user gets the same share of a master; see `limits` in the master's configuration";
 const DEVICES: &str = "dynamic resource allocation is not supported";
 
-const INERT: Kind = Kind { namespaced: false, since: 2, ..BASE };
+const INERT: Kind = Kind { namespaced: false, ..BASE };
 
 fn warning(object: Object, why: &str) -> Vec<String> {
     vec![format!("{} is stored, but has no effect: {why}", object.kind())]

@@ -43,7 +43,6 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     tier: Tier::Application,
     strategy: Strategy { admit, ..Strategy::DEFAULT },
-    since: 2,
     ..BASE
 };
 

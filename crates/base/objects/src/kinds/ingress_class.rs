@@ -34,7 +34,6 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| validate::immutable(new, old, "spec.controller", errors),
     warn,
     generation_of: &["spec"],
-    since: 2,
     ..BASE
 };
 

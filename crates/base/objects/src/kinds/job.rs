@@ -58,7 +58,6 @@ pub const KIND: Kind = Kind {
     template: "spec.template",
     tier: Tier::Application,
     strategy: Strategy { prepare_create: generate_selector, ..Strategy::DEFAULT },
-    since: 2,
     ..BASE
 };
 

@@ -26,7 +26,6 @@ pub const KIND: Kind = Kind {
     row: |range, _| vec![Object::of(range).metadata().member("creationTimestamp").to_value()],
     default,
     validate,
-    since: 2,
     strategy: Strategy::CREATES_ON_UPDATE,
     ..BASE
 };

@@ -7,9 +7,6 @@ use crate::validate::one_of;
 use crate::{FieldErrors, Value, ValueExt, schema};
 use k8s_openapi::api::admissionregistration::v1;
 
-/// The feature level from which the policies are evaluated. Older masters only store them.
-pub const EVALUATED_SINCE: u32 = 3;
-
 pub const POLICY: Kind = Kind {
     id: registry::MUTATING_POLICY,
     kind: "MutatingAdmissionPolicy",

@@ -27,7 +27,6 @@ pub const KIND: Kind = Kind {
     warn,
     generation_of: &["spec"],
     tier: Tier::Application,
-    since: 2,
     ..BASE
 };
 

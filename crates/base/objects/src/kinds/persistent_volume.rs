@@ -50,7 +50,6 @@ pub const KIND: Kind = Kind {
     warn,
     validate_update,
     strategy: Strategy { prepare_create, returns_deleted: true, ..Strategy::DEFAULT },
-    since: 2,
     ..BASE
 };
 

@@ -26,7 +26,6 @@ pub const KIND: Kind = Kind {
     template: "template",
     tier: Tier::Application,
     strategy: Strategy { returns_deleted: true, ..Strategy::DEFAULT },
-    since: 2,
     ..BASE
 };
 

@@ -34,7 +34,6 @@ pub const KIND: Kind = Kind {
     row,
     validate,
     validate_update,
-    since: 2,
     strategy: crate::strategy::Strategy { returns_deleted: true, ..crate::strategy::Strategy::DEFAULT },
     ..BASE
 };

@@ -37,7 +37,6 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     template: "spec.template",
     tier: Tier::Application,
-    since: 2,
     ..BASE
 };
 

@@ -21,7 +21,6 @@ pub const KIND: Kind = Kind {
     row: |class, now| vec![RuntimeClass::of(class).handler().into(), age(class, now)],
     validate: validate_class,
     validate_update: |new, old, errors| validate::immutable(new, old, "handler", errors),
-    since: 2,
     strategy: crate::strategy::Strategy::CREATES_ON_UPDATE,
     ..BASE
 };

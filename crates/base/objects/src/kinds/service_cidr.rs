@@ -36,7 +36,6 @@ pub const KIND: Kind = Kind {
             );
         }
     },
-    since: 2,
     ..BASE
 };
 

@@ -46,7 +46,6 @@ pub const KIND: Kind = Kind {
                 .then(|| format!("spec.signerName: the masters sign only for {CLIENT_SIGNER}")),
         )
     },
-    since: 2,
     strategy: Strategy { prepare_update, ..Strategy::DEFAULT },
     ..BASE
 };

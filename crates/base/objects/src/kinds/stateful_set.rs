@@ -45,7 +45,6 @@ pub const KIND: Kind = Kind {
         admit: |set, old, objects, _| claim_templates::admit(set, old.map(StatefulSet::of), objects),
         ..Strategy::DEFAULT
     },
-    since: 2,
     ..BASE
 };
 

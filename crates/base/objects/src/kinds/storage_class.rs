@@ -32,7 +32,6 @@ pub const KIND: Kind = Kind {
     warn,
     validate_update,
     strategy: Strategy { returns_deleted: true, ..Strategy::DEFAULT },
-    since: 2,
     ..BASE
 };
 

@@ -55,7 +55,6 @@ pub const KIND: Kind = Kind {
         returns_deleted: true,
         ..Strategy::DEFAULT
     },
-    since: 2,
     ..BASE
 };
 

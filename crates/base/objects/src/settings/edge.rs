@@ -109,10 +109,6 @@ impl Settings {
     }
 
     pub fn of(objects: &dyn Objects) -> Settings {
-        // Older masters ignore the ConfigMap, and every master must send its workers the same settings.
-        if objects.feature_level() < 4 {
-            return Settings::default();
-        }
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
         Settings::parse(&ConfigMap::of(&stored).data().tree(), &mut FieldErrors::default())
     }

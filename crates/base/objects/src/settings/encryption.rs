@@ -13,7 +13,6 @@ pub const RELAY_MEGABITS: &str = "relayMegabitsPerSecond";
 pub const KEY_ROTATION: &str = "keyRotation";
 /// The worker follows these settings.
 pub const CAPABILITY: &str = "encryption";
-pub const SINCE: u32 = 5;
 
 /// Every worker keeps a connection to each relay.
 const RELAYS_MAX: usize = 16;
@@ -92,11 +91,6 @@ pub(super) fn validate_switch(data: &Value, objects: &dyn Objects, errors: &mut 
         errors.forbidden(
             path,
             &format!("{user} uses port {}, which the tunnel needs; change that port first", tunnel_port::PORT),
-        );
-    } else if objects.feature_level() < SINCE {
-        errors.forbidden(
-            path,
-            &format!("encryption requires feature level {SINCE}; complete the upgrade of the masters"),
         );
     }
 }

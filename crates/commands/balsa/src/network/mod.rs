@@ -10,7 +10,7 @@ use mesh::Phase;
 use netplan::encryption::is_site_local;
 use netplan::model;
 use netplan::registration::Registration;
-use objects::encryption::{ENCRYPTION, KEY_ROTATION, SINCE, WIREGUARD};
+use objects::encryption::{ENCRYPTION, KEY_ROTATION, WIREGUARD};
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::views::{ConfigMap, Node};
 use objects::{Value, json};
@@ -162,14 +162,6 @@ async fn rotate_keys(rest: &Rest) -> Result<()> {
 pub(crate) fn run(command: Command) -> Result<()> {
     let (Command::Status { at, .. } | Command::Encryption { at, .. } | Command::RotateKeys { at }) = &command;
     let access = at.access()?;
-    if let Command::Encryption { mode: Mode::On, .. } = command {
-        // An older master would store the setting unchecked.
-        let level = cli_support::connection::present_status(&access)?.feature_level;
-        ensure!(
-            level >= SINCE,
-            "encryption requires feature level {SINCE}, but the cluster is at level {level}; run `balsa upgrade`"
-        );
-    }
     let rest = Rest::of(&access, REQUEST_MAX)?;
     cli_support::multi_thread("network", 1)?.block_on(async {
         match command {

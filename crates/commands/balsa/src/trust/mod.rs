@@ -5,7 +5,7 @@ pub(crate) mod rotate;
 mod rotation_steps;
 pub(crate) mod tokens;
 
-use ::trust::{NAME, NAMESPACE, SINCE, Trust};
+use ::trust::{NAME, NAMESPACE, Trust};
 use anyhow::{Context, Result, bail};
 use cli_support::connection::{self, objects_client};
 use client::Access;
@@ -33,10 +33,6 @@ pub(crate) fn read(access: &Access) -> Result<Trust> {
 
 /// Applies `change` to the stored value. It runs again if the Secret changes meanwhile.
 fn update<T>(access: &Access, change: impl Fn(&mut Trust) -> Result<T>) -> Result<T> {
-    let level = connection::present_status(access)?.feature_level;
-    if level < SINCE {
-        bail!("this requires feature level {SINCE}, but the cluster is at level {level}; upgrade every master first");
-    }
     for _ in 0..ATTEMPTS_MAX {
         let mut secret = secret(access)?;
         let mut trust = Trust::read(&secret);

@@ -18,14 +18,12 @@ pub(crate) struct Contents {
 impl Contents {
     /// The bytes of the file. This blocks, and so does the iterator.
     pub(super) fn pieces(self) -> impl Iterator<Item = Result<Vec<u8>, Error>> {
-        // A backup of an earlier feature level has no images, and stays readable by the versions of that level.
-        let may_have_images = self.view.state().feature_level() >= objects::images::RECORD.since;
         let (layers, failure) = match self.images {
-            Some(registry) if may_have_images => match archive::Pieces::of(&registry, &self.view) {
+            Some(registry) => match archive::Pieces::of(&registry, &self.view) {
                 Ok(layers) => (Some(layers), None),
                 Err(error) => (None, Some(Err(error))),
             },
-            _ => (None, None),
+            None => (None, None),
         };
         let state = Pieces::of(self.view, Manifest { has_layers: layers.is_some(), ..self.manifest });
         failure.into_iter().chain(state.map(Ok)).chain(layers.into_iter().flatten())

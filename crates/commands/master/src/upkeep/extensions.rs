@@ -63,8 +63,7 @@ async fn issue_credentials(front: Front) {
         kinds.iter_mut().for_each(|kind| kind.mark_unchanged());
         let view = front.store.view();
         let has_key = view.get(&objects::token::signing_secret()).is_some();
-        // Older masters could not verify tokens.
-        let ops = if view.state().feature_level() >= 2 { credentials_due(&front, &view, since) } else { Vec::new() };
+        let ops = credentials_due(&front, &view, since);
         let (revision, mut is_done) = (view.revision(), has_key);
         drop(view);
         for op in ops {

@@ -13,7 +13,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "definitions",
     primary: Some(registry::DEFINITION),
     watches: &[(registry::DEFINITION, unestablished), (ANY_KIND, terminating_of)],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };
@@ -39,7 +38,6 @@ pub(crate) const ORPHANS: Definition = Definition {
             .map(|id| Key::new(id, "", ""))
             .collect()
     },
-    since: 2,
     reconcile: |key, context| {
         let (view, mut plan) = (context.view, Plan::default());
         let is_orphaned = view.list(registry::DEFINITION, "", None).all(|record| id_of(&record.header.uid) != key.kind);

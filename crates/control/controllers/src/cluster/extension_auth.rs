@@ -20,7 +20,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::SECRET, if_own),
     ],
     other_keys: |_| vec![key()],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -19,7 +19,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::NODE, |event, view| terminating(view.pods_of_node(&event.key.name))),
     ],
     other_keys: |view| terminating(view.list(registry::POD, "", None)),
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

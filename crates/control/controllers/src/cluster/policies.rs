@@ -4,13 +4,8 @@ use crate::{Context, Definition, Plan};
 use objects::views::Object;
 use objects::{Key, registry};
 
-pub(crate) const CONTROLLER: Definition = Definition {
-    name: "admission-policy",
-    primary: Some(registry::ADMISSION_POLICY),
-    since: 2,
-    reconcile,
-    ..Definition::BASE
-};
+pub(crate) const CONTROLLER: Definition =
+    Definition { name: "admission-policy", primary: Some(registry::ADMISSION_POLICY), reconcile, ..Definition::BASE };
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();

@@ -13,7 +13,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "resource-quota",
     watches: &[(ANY_KIND, quotas_of), (registry::RESOURCE_QUOTA, unless_charged)],
     other_keys: |view| keys_of(view, registry::RESOURCE_QUOTA, ""),
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -11,7 +11,6 @@ use state::{Event, View};
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "capabilities",
     watches: &[(registry::POD, if_newly_bound), (registry::NETWORK_POLICY, pods_of_policy)],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

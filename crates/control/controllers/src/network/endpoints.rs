@@ -28,7 +28,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     other_keys: |view| {
         view.list(registry::ENDPOINTS, "", None).map(|one| Key { kind: registry::SERVICE, ..one.key.clone() }).collect()
     },
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -17,7 +17,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "gateway",
     watches: &[(ANY_KIND, |event, view| Vec::from_iter(matters(event, view).then(key)))],
     other_keys: |_| vec![key()],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -12,7 +12,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "hosts",
     watches: &[(ANY_KIND, |event, view| Vec::from_iter(matters(event, view).then(key)))],
     other_keys: |_| vec![key()],
-    since: 3,
     reconcile,
     ..Definition::BASE
 };

@@ -26,7 +26,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         }),
         (registry::SERVICE, |event, view| all_if(view, || versions(event).any(exposure::is_load_balancer))),
     ],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

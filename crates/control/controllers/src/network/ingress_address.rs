@@ -15,7 +15,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "ingress-address",
     watches: &[(registry::CONFIG_MAP, if_concerned), (registry::SERVICE, if_concerned)],
     other_keys: |_| vec![service_key()],
-    since: 5,
     reconcile,
     ..Definition::BASE
 };

@@ -31,7 +31,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::SERVICE, |event, view| all_if(frees_something(event), view)),
         (registry::ENDPOINT_SLICE, crate::network::endpoints::service_of_slice),
     ],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -16,7 +16,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::SERVICE_CIDR),
     watches: &[(registry::CONFIG_MAP, default_if_settings)],
     other_keys: |_| vec![default_key()],
-    since: 3,
     reconcile,
     ..Definition::BASE
 };

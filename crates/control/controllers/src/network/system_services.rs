@@ -21,7 +21,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::INGRESS_CLASS, if_concerned),
     ],
     other_keys: |_| vec![network::key()],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

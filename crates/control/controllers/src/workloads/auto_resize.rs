@@ -24,7 +24,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         let pods = keys_of(view, registry::POD, "").into_iter();
         pods.filter(|key| view.get(key).is_some_and(|pod| may_have_policy(pod))).collect()
     },
-    since: 3,
     reconcile,
     ..Definition::BASE
 };

@@ -20,7 +20,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "cronjob",
     primary: Some(registry::CRON_JOB),
     owns: &[registry::JOB],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

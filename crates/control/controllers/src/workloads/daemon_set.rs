@@ -30,7 +30,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::MUTATING_POLICY, all),
         (registry::MUTATING_POLICY_BINDING, all),
     ],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

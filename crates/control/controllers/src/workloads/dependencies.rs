@@ -14,7 +14,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     other_keys: |view| {
         view.list(registry::POD, "", None).filter(|pod| may_wait(pod)).map(|pod| pod.key.clone()).collect()
     },
-    since: 4,
     reconcile,
     ..Definition::BASE
 };

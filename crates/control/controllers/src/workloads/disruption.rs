@@ -15,7 +15,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::STATEFUL_SET, budgets_if_scaled),
         (registry::REPLICATION_CONTROLLER, budgets_if_scaled),
     ],
-    since: 2,
     reconcile: |key, context| {
         let mut plan = Plan::default();
         if let Some(budget) = context.view.get(key) {

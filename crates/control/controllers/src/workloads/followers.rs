@@ -14,7 +14,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "volume-followers",
     watches: &[(registry::DEPLOYMENT, changed_follower), (registry::PERSISTENT_VOLUME_CLAIM, followers_of_claim)],
     other_keys: |view| followers("", view),
-    since: moves::SINCE,
     reconcile,
     ..Definition::BASE
 };

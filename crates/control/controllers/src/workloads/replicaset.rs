@@ -28,7 +28,6 @@ pub(crate) const REPLICATION_CONTROLLER: Definition = Definition {
     primary: Some(registry::REPLICATION_CONTROLLER),
     owns: &[registry::POD],
     watches: &[],
-    since: 2,
     ..CONTROLLER
 };
 

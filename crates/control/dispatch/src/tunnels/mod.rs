@@ -12,7 +12,7 @@ use mesh::config::Relaying;
 use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration};
-use objects::encryption::{CAPABILITY, SINCE, Settings};
+use objects::encryption::{CAPABILITY, Settings};
 use objects::kinds::node::{CAPABILITY_DETACHED, Summary};
 use objects::views::{Condition, Node, NodeStatus};
 use objects::{Key, Record, Status, Value, json, registry};
@@ -34,7 +34,7 @@ pub(crate) struct Origin {
 /// Rejects a worker that would send plain text in an encrypted cluster.
 pub(crate) fn admit(view: &View, node: &str, hello: &pb::Hello) -> Result<(), Status> {
     let is_safe = hello.capabilities.iter().any(|name| [CAPABILITY, CAPABILITY_DETACHED].contains(&name.as_str()));
-    if is_safe || !Settings::of(view).is_on || view.state().feature_level() < SINCE {
+    if is_safe || !Settings::of(view).is_on {
         return Ok(());
     }
     let why = "the cluster's network is encrypted, and this worker is too old for that; upgrade it";

@@ -15,10 +15,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 struct Stored(Arc<Record>);
 
 impl Objects for Stored {
-    fn feature_level(&self) -> u32 {
-        4
-    }
-
     fn get(&self, key: &Key) -> Option<&Arc<Record>> {
         (self.0.key == *key).then_some(&self.0)
     }

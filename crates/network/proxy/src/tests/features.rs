@@ -52,10 +52,6 @@ struct Case {
 struct Stored(Vec<Arc<Record>>);
 
 impl Objects for Stored {
-    fn feature_level(&self) -> u32 {
-        4
-    }
-
     fn get(&self, key: &Key) -> Option<&Arc<Record>> {
         self.0.iter().find(|record| record.key == *key)
     }

@@ -25,11 +25,7 @@ const REPLACED: &str = "the leader was replaced before it responded";
 
 impl Inner {
     fn encode(&self, txn: Txn, route: Route) -> Command {
-        if route == Route::Here {
-            Command::compact(&txn, self.machine.published().glance(state::State::feature_level))
-        } else {
-            Command::new(&txn)
-        }
+        if route == Route::Here { Command::compact(&txn) } else { Command::new(&txn) }
     }
 
     /// Appends a follower's batch at once, and returns its results within `DEADLINE`. An unreadable transaction is

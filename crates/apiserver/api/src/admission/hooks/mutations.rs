@@ -7,7 +7,7 @@ use super::{Attempt, Operation, has_any, policies, webhooks};
 use crate::{Stop, conversion};
 use expression::Budget;
 use managed::Shape;
-use objects::kinds::mutating_policy::{EVALUATED_SINCE, expression_field};
+use objects::kinds::mutating_policy::expression_field;
 use objects::views::{
     FailurePolicy, Mutation, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicySpec,
 };
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const BYTES_PER_COST: usize = 10;
 
 pub(super) fn are_configured(view: &View) -> bool {
-    view.state().feature_level() >= EVALUATED_SINCE && has_any(view, registry::MUTATING_POLICY_BINDING)
+    has_any(view, registry::MUTATING_POLICY_BINDING)
 }
 
 /// A policy with one of its bindings.

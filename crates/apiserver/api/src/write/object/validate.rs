@@ -56,7 +56,6 @@ fn check_update(
     }
     errors.extend(new_faults(kind.validate, object, old));
     if request.subresource == "resize" {
-        admission::require_level(view, 3, "resizing a pod")?;
         objects::kinds::pod_resources::validate_resize(object, old, errors);
     } else {
         (kind.validate_update)(object, old, errors);

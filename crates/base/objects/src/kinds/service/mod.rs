@@ -71,8 +71,6 @@ pub const KIND: Kind = Kind {
         returns_deleted: true,
         ..Strategy::DEFAULT
     },
-    since: 2,
-    listed_early: true,
     ..BASE
 };
 

@@ -27,7 +27,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
             volumes_where(view, |one| one.spec().csi().driver() == event.key.name).map(|one| one.key.clone()).collect()
         }),
     ],
-    since: 4,
     reconcile,
     ..Definition::BASE
 };

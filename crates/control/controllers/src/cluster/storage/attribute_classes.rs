@@ -11,7 +11,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "attributes-class-protection",
     primary: Some(registry::VOLUME_ATTRIBUTES_CLASS),
     watches: &[(registry::PERSISTENT_VOLUME, terminating), (registry::PERSISTENT_VOLUME_CLAIM, terminating)],
-    since: 5,
     reconcile,
     ..Definition::BASE
 };

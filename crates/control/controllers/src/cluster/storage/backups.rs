@@ -14,7 +14,6 @@ use state::View;
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "volume-backups",
     primary: Some(registry::PERSISTENT_VOLUME_CLAIM),
-    since: 4,
     reconcile,
     ..Definition::BASE
 };

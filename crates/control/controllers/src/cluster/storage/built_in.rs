@@ -130,11 +130,8 @@ pub(super) fn new_volume(
         set_label(&mut volume, TASK, "create");
         return Ok(volume);
     }
-    if view.state().feature_level() < 4 || !has_capability(&node.value(), CAPABILITY_VOLUME_DRIVERS) {
-        return Err(format!(
-            "this claim needs feature level 4, and a current worker with containerd on node {}",
-            node.key.name
-        ));
+    if !has_capability(&node.value(), CAPABILITY_VOLUME_DRIVERS) {
+        return Err(format!("this claim needs a worker with containerd on node {}", node.key.name));
     }
     if let Some(holder) = holder.filter(|holder| node.key.name != holder) {
         return Err(format!("the data source is on node {holder}, so the claim's pod must run there"));

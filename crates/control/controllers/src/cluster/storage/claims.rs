@@ -25,7 +25,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::PERSISTENT_VOLUME_CLAIM, source_of_clone),
         (registry::STORAGE_CLASS, |_, view| unbound(view)),
     ],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -21,7 +21,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         }),
     ],
     other_keys: |view| with_claims(view.list(registry::POD, "", None)),
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

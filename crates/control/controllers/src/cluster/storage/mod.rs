@@ -27,7 +27,6 @@ pub(crate) const LOCAL_CLASS_CONTROLLER: Definition = Definition {
     name: "local-storage-class",
     watches: &[(registry::STORAGE_CLASS, |_, _| vec![local_class()])],
     other_keys: |_| vec![local_class()],
-    since: 2,
     reconcile: ensure_local_class,
     ..Definition::BASE
 };
@@ -50,7 +49,6 @@ pub(crate) const SIZED_CLASS_CONTROLLER: Definition = Definition {
     name: "sized-storage-class",
     watches: &[(registry::STORAGE_CLASS, |_, _| vec![sized_class()])],
     other_keys: |_| vec![sized_class()],
-    since: 4,
     reconcile: ensure_sized_class,
     ..Definition::BASE
 };

@@ -19,7 +19,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::NODE, |event, view| if event.new.is_none() || event.old.is_none() { all(view) } else { Vec::new() }),
     ],
     other_keys: all,
-    since: 4,
     reconcile,
     ..Definition::BASE
 };

@@ -18,7 +18,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "volumes",
     primary: Some(registry::PERSISTENT_VOLUME),
     watches: &[(registry::PERSISTENT_VOLUME_CLAIM, volumes_of_claim), (registry::NODE, waiting_if_deleted)],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };
@@ -91,8 +90,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         },
     }
     let is_deleting_data = [TASK, JOB].iter().any(|label| volume.label(label) == Some("delete"));
-    if is_deleting_data && !has_worker && record.header.deletion.is_none() && context.view.state().feature_level() >= 4
-    {
+    if is_deleting_data && !has_worker && record.header.deletion.is_none() {
         let message = "the volume's node was deleted; any data on its disk is left there";
         plan.tell(record, COMPONENT, objects::Event::warning("NodeDeleted", message), context);
         plan.delete(record, None);

@@ -26,7 +26,7 @@ use state::View;
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition =
-    Definition { name: "autoscaler", primary: Some(registry::AUTOSCALER), since: 2, reconcile, ..Definition::BASE };
+    Definition { name: "autoscaler", primary: Some(registry::AUTOSCALER), reconcile, ..Definition::BASE };
 
 /// What this leader's autoscalers have recently recommended and done.
 pub type Memories = Arc<parking_lot::Mutex<std::collections::BTreeMap<Key, Memory>>>;

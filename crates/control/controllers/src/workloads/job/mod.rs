@@ -27,7 +27,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::JOB),
     owns: &[registry::POD],
     adopts: &[registry::POD],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

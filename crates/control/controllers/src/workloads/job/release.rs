@@ -17,7 +17,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     other_keys: |view| {
         view.list(registry::POD, "", None).filter(|pod| is_tracked(pod)).map(|pod| pod.key.clone()).collect()
     },
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -3,7 +3,7 @@
 //! The key is the claim, so a claim that cannot grow delays neither the other claims nor the set's pods.
 
 use crate::{Context, Definition, Plan};
-use objects::kinds::claim_templates::{GROWTH_SINCE, requested_bytes};
+use objects::kinds::claim_templates::requested_bytes;
 use objects::views::{PersistentVolumeClaim, ResourceQuota, StatefulSet};
 use objects::{Event, Key, Record, Status, Value, registry};
 use state::{Txn, View};
@@ -13,7 +13,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "statefulset-claim-growth",
     primary: Some(registry::PERSISTENT_VOLUME_CLAIM),
     watches: &[(registry::STATEFUL_SET, claims_of_set), (registry::RESOURCE_QUOTA, claims_under_quota)],
-    since: GROWTH_SINCE,
     reconcile,
     ..Definition::BASE
 };

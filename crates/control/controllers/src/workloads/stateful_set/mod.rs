@@ -29,7 +29,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
     owns: &[registry::POD, registry::CONTROLLER_REVISION],
     adopts: &[registry::POD, registry::CONTROLLER_REVISION],
     watches: &[(registry::PERSISTENT_VOLUME_CLAIM, sets_of_claim), (registry::POD, set_of_name)],
-    since: 2,
     reconcile,
     ..Definition::BASE
 };

@@ -23,7 +23,6 @@ pub(crate) const UNPIN: Definition = Definition {
         let services = view.list(registry::SERVICE, &event.key.namespace, None).take_while(|_| was_switching);
         services.filter(|service| service.annotation(PINNED_BY).is_some()).map(|service| service.key.clone()).collect()
     })],
-    since: 2,
     reconcile: unpin,
     ..Definition::BASE
 };
