@@ -1,6 +1,6 @@
 //! How a Node shows the ports that its worker's proxy has opened.
 
-use objects::kinds::node::{CAPABILITY_ROUTES, has_capability};
+use objects::kinds::node::{CAPABILITY_INGRESS, has_capability};
 use objects::views::Node;
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
@@ -24,18 +24,12 @@ pub fn set(node: &mut Value, ports: &[u32]) {
     }
 }
 
-/// Workers of commit 23cc3a5 report their ports only in the condition's message.
-fn in_message(node: Node<'_>) -> Option<&str> {
-    let condition = node.status().conditions().iter().find(|one| one.type_() == CONDITION)?;
-    condition.message().strip_prefix(PREFIX)
-}
-
-/// `None` for a worker that is too old to report them.
+/// `None` for a node without a proxy.
 pub fn open_on(node: &Value) -> Option<BTreeSet<u16>> {
-    if !has_capability(node, CAPABILITY_ROUTES) {
+    if !has_capability(node, CAPABILITY_INGRESS) {
         return None;
     }
-    let listed = node.annotation(ANNOTATION).or_else(|| in_message(Node::of(node))).unwrap_or("");
+    let listed = node.annotation(ANNOTATION).unwrap_or("");
     Some(listed.split(',').filter_map(|port| port.trim().parse().ok()).collect())
 }
 
@@ -44,14 +38,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_field_wins_over_the_message_of_an_older_worker() {
+    fn the_ports_are_those_of_the_last_report() {
         let mut node = objects::json!({
-            "metadata": {"annotations": {"balsa.dev/capabilities": CAPABILITY_ROUTES}},
-            "status": {"conditions": [{"type": CONDITION, "message": message(&[80, 443].into())}]},
+            "metadata": {"annotations": {"balsa.dev/capabilities": CAPABILITY_INGRESS}},
         });
         set(&mut node, &[80, 8080]);
         assert_eq!(open_on(&node), Some([80, 8080].into()));
         set(&mut node, &[]);
-        assert_eq!(open_on(&node), Some([80, 443].into()));
+        assert_eq!(open_on(&node), Some([].into()));
     }
 }

@@ -28,20 +28,13 @@ pub enum Variable {
     ServiceName,
 }
 
-/// Workers of feature level 4 would drop an Ingress with an unknown variant. So the newer ones are sent as headers
-/// with impossible names, which those workers expand to nothing.
 impl Serialize for Variable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let name = match self {
-            Variable::Argument(name) => format!("?{name}"),
-            Variable::QueryMark => ":query-mark".into(),
-            Variable::ServiceName => ":service".into(),
-            older => return Variable::serialize(older, serializer),
-        };
-        Variable::serialize(&Variable::Header(name), serializer)
+        Variable::serialize(self, serializer)
     }
 }
 
+/// Masters of feature level 6 send three variants as headers with impossible names, and a worker stores its feed.
 impl<'de> Deserialize<'de> for Variable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Variable, D::Error> {
         let sent = Variable::deserialize(deserializer)?;
@@ -178,9 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn newer_variables_are_sent_in_a_form_that_older_workers_read() {
-        let template = Template::parse("$arg_a$is_args$service_name").unwrap();
-        let sent = serde_json::to_string(&template).unwrap();
-        assert_eq!((sent.matches("Header").count(), serde_json::from_str(&sent).unwrap()), (3, template));
+    fn variables_are_read_in_the_form_of_level_6_too() {
+        let sent = r#"[{"Header": "?a"}, {"Header": ":query-mark"}, {"Header": ":service"}]"#;
+        let expected = [Variable::Argument("a".into()), Variable::QueryMark, Variable::ServiceName];
+        assert_eq!(serde_json::from_str::<Vec<Variable>>(sent).unwrap(), expected);
+        let current = serde_json::to_string(&expected).unwrap();
+        assert_eq!(serde_json::from_str::<Vec<Variable>>(&current).unwrap(), expected);
     }
 }

@@ -150,7 +150,7 @@ impl Collector<'_> {
         let resolution = gateway::resolve(objects);
         for record in gateways {
             let served = resolution.gateways.get(&(record.key.namespace.clone(), record.key.name.clone()));
-            let mut listeners = served.into_iter().flat_map(|one| one.listeners.iter().chain(&one.newer_listeners));
+            let mut listeners = served.into_iter().flat_map(|one| &one.listeners);
             let port = if resolution.own_addresses.contains_key(&record.key) {
                 let is_http = |one: &&netplan::gateway::Listener| {
                     one.port == 80 && one.protocol == netplan::gateway::Protocol::Http && one.certificate.is_none()

@@ -20,16 +20,12 @@ pub(crate) struct Assigned {
     pods: BTreeMap<String, Known>,
     /// The objects that any of the pods refers to.
     references: BTreeSet<Key>,
-    /// The worker accepts shared objects, and messages in parts.
-    pub(crate) can_share: bool,
     /// The revisions of the shared objects that the worker holds.
     shared: BTreeSet<u64>,
 }
 
 /// A part ends with the item that takes it past this size.
 const PART_BYTES_MAX: usize = 1 << 20;
-/// A worker stores shared objects in files that belong to this feature level.
-const SHARED_SINCE: u32 = 4;
 
 /// A pod when it was last looked at. The worker has been sent what the last two tell of.
 #[derive(Default)]
@@ -51,16 +47,12 @@ pub(crate) struct Due {
     /// The shared objects that the worker lacks, by revision.
     objects: BTreeMap<u64, bytes::Bytes>,
     released: Vec<u64>,
-    is_shared: bool,
 }
 
 impl Due {
     /// The messages that carry this. `header` has the other fields.
     pub(crate) fn into_parts(self, header: pb::Assignments) -> Vec<pb::Assignments> {
         let last = pb::Assignments { removed: self.removed, released: self.released, ..header };
-        if !self.is_shared {
-            return vec![pb::Assignments { changed: self.changed, ..last }];
-        }
         let (mut parts, mut part, mut n_bytes) = (Vec::new(), pb::Assignments::default(), 0);
         let mut make_room = |part: &mut pb::Assignments, size: usize| {
             if n_bytes >= PART_BYTES_MAX {
@@ -94,7 +86,7 @@ impl Assigned {
     /// Of a worker that has been sent nothing by the masters of this epoch.
     pub(crate) fn in_epoch(node: &str, epoch: u64) -> Assigned {
         let (pods, references, shared) = Default::default();
-        Assigned { node: node.into(), epoch, pods, references, can_share: false, shared }
+        Assigned { node: node.into(), epoch, pods, references, shared }
     }
 
     /// The objects that the pods referred to at the last call of `due`.
@@ -110,8 +102,7 @@ impl Assigned {
     /// What has changed for the worker since the last call, which counts as sent.
     pub(crate) fn due(&mut self, view: &View, issuer: Issuer) -> Due {
         let mut before = std::mem::take(&mut self.pods);
-        let is_shared = self.can_share && view.state().feature_level() >= SHARED_SINCE;
-        let mut due = Due { is_shared, ..Due::default() };
+        let mut due = Due::default();
         for record in view.pods_of_node(&self.node) {
             let known = match before
                 .remove(record.header.uid.as_str())
@@ -169,9 +160,7 @@ impl Known {
             renewal: known.as_ref().and_then(|known| known.renewal),
         };
         if known.is_none_or(|known| !known.is_sent_as(&now)) {
-            let is_shared = |object: &&Arc<Record>| {
-                due.is_shared && [registry::CONFIG_MAP, registry::SECRET].contains(&object.key.kind)
-            };
+            let is_shared = |object: &&Arc<Record>| [registry::CONFIG_MAP, registry::SECRET].contains(&object.key.kind);
             let (shared, own): (Vec<_>, Vec<_>) = objects.iter().filter_map(|(_, object)| *object).partition(is_shared);
             due.objects.extend(shared.iter().map(|object| (object.header.revision.0, object.json.clone())));
             let shared = shared.iter().map(|object| object.header.revision.0).collect();

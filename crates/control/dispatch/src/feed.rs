@@ -110,7 +110,8 @@ impl Feed {
         let before = std::mem::take(&mut self.gateways);
         before.keys().for_each(|key| self.blobs.hold(key.clone(), BTreeSet::new()));
         for ((namespace, name), gateway) in &resolution.gateways {
-            let (key, (value, blobs)) = (format!("gateway/{namespace}/{name}"), self.blobs.collect(|| encode(gateway)));
+            let (key, (value, blobs)) =
+                (format!("gateway/{namespace}/{name}"), edge_config::blob::by_reference(|| encode(gateway)));
             self.blobs.hold(key.clone(), blobs);
             self.gateways.extend(value.map(|value| (key, value)));
         }
@@ -127,8 +128,6 @@ impl Feed {
 
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
-        let has_new_encoding = self.blobs.update(view, changed.as_ref());
-        let changed = if !has_new_encoding { changed } else { None };
         let denied_before = self.update_hosts(view, changed.as_ref());
         let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
         changes.extend(self.evicted.update(view, changed.as_ref()));
@@ -188,7 +187,7 @@ impl Feed {
         for key in keys {
             let project =
                 || contain::run(Unit::Network, || view.get(&key).and_then(|record| self.project(record, view)));
-            let (projected, blobs) = self.blobs.collect(project);
+            let (projected, blobs) = edge_config::blob::by_reference(project);
             if [registry::INGRESS, registry::SECRET].contains(&key.kind) {
                 self.blobs.hold(key.to_string(), blobs);
             }

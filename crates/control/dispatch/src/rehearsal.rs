@@ -18,9 +18,7 @@ pub struct Session {
 
 impl Session {
     pub fn new(node: &str) -> Session {
-        let mut assigned = Assigned::in_epoch(node, 1);
-        assigned.can_share = true;
-        Session { node: node.into(), assigned, authenticator: Authenticator::default() }
+        Session { node: node.into(), assigned: Assigned::in_epoch(node, 1), authenticator: Authenticator::default() }
     }
 
     /// The assignments that have changed since the last call.

@@ -8,7 +8,7 @@ use front::Front;
 use front::listen::Caller;
 use front::workers::{Frame, WorkerStream, Workers};
 use futures::{Stream, StreamExt};
-use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_SHARING};
+use objects::kinds::node::CAPABILITY_FEED;
 use objects::{Key, Revision, registry};
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_server::{Dispatch, DispatchServer};
@@ -426,7 +426,6 @@ async fn send_assignments(
     let registered = found(&view).map(|(uid, _)| uid);
     let mut looked_at = None;
     let mut assigned = Assigned::in_epoch(node, epoch);
-    assigned.can_share = hello.capabilities.iter().any(|name| name == CAPABILITY_SHARING);
     let mut complete = true;
     let authenticator = &front.services.authenticator;
     let mut volumes = volume_service::Sent::new(&hello.capabilities);

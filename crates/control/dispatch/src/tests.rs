@@ -72,8 +72,14 @@ fn due(assigned: &mut Assigned, cluster: &Cluster) -> String {
     let name = |object: &bytes::Bytes| -> String {
         serde_json::from_slice::<Value>(object).unwrap().text("metadata.name").into()
     };
+    let view = cluster.view();
+    let shared = |revision: &u64| {
+        let mut all = view.list(registry::CONFIG_MAP, "", None).chain(view.list(registry::SECRET, "", None));
+        &all.find(|record| record.header.revision.0 == *revision).unwrap().json
+    };
     let sent = due.changed.iter().map(|assignment| {
-        let objects: String = assignment.objects.iter().map(|object| format!(" {}", name(object))).collect();
+        let objects = assignment.shared.iter().map(shared).chain(&assignment.objects);
+        let objects: String = objects.map(|object| format!(" {}", name(object))).collect();
         format!("+{}{objects}", name(&assignment.pod))
     });
     let removed = due.removed.iter().map(|uid| format!("-{uid}"));
@@ -120,9 +126,7 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
         };
         assigned.due(&cluster.view(), issuer).into_parts(Default::default()).into_iter().map(counts).collect()
     };
-    assert_eq!(parts(&mut Assigned::new("w1"), &cluster), [[0, 2, 6, 0]], "an older worker");
     let mut assigned = Assigned::new("w1");
-    assigned.can_share = true;
     assert_eq!(parts(&mut assigned, &cluster), [[2, 0, 0, 0], [1, 2, 0, 0]]);
     cluster.put(map("a"), json!({}));
     assert_eq!(parts(&mut assigned, &cluster), [[1, 2, 0, 1]]);
@@ -133,7 +137,7 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
 }
 
 #[test]
-fn a_password_file_of_many_ingresses_has_one_entry_unless_a_worker_is_older() {
+fn a_password_file_of_many_ingresses_has_one_entry() {
     use base64::Engine;
     let (mut cluster, mut feed) = (Cluster::default(), crate::feed::Feed::default());
     let file: String = (0..100).map(|i| format!("u{i}:{{PLAIN}}planted\n")).collect();
@@ -150,10 +154,6 @@ fn a_password_file_of_many_ingresses_has_one_entry_unless_a_worker_is_older() {
     };
     let entries = feed.update(&cluster.view(), None);
     assert!(n_copies(&entries) == 1 && entries[0].key.starts_with("blob/"), "{entries:?}");
-    cluster.put(node("old"), json!({"metadata": {"annotations": {"balsa.dev/capabilities": "feed"}}}));
-    let entries = feed.update(&cluster.view(), Some([node("old")].into()));
-    assert_eq!(n_copies(&entries), 3);
-    assert!(entries.last().is_some_and(|entry| entry.key.starts_with("blob/") && entry.value.is_empty()));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::routes::RouteKind;
 use crate::world::World;
 use crate::{GROUP, Problem, condition, raised};
 use edge_config::options::{Private, Verification};
-use netplan::gateway::{Gateway, Protocol};
+use netplan::gateway::Gateway;
 use objects::strategy::Objects;
 use objects::views::{self, Condition, GatewayStatus};
 use objects::{Record, Value, ValueExt, json};
@@ -56,7 +56,7 @@ fn spec_problem(gateway: views::Gateway, has_own_address: bool) -> Option<Proble
     if !has_own_address && !addresses.is_empty() {
         return Some((
             "UnsupportedAddress",
-            "spec.addresses needs a loadBalancerPool and feature level 4; set a pool, or remove the field".into(),
+            "spec.addresses needs a loadBalancerPool; set a pool, or remove the field".into(),
         ));
     }
     let has_parameters = gateway.spec().infrastructure().parameters_ref().is_object();
@@ -169,12 +169,7 @@ impl<'a> Parent<'a> {
             let is_valid = slot.problem().is_none() || (slot.is_malformed && slot.unaccepted.is_none());
             is_valid && self.unaccepted.is_none() && self.own_address.is_some() == slot.served.own_port.is_some()
         };
-        let (listeners, newer_listeners) = self
-            .slots
-            .into_iter()
-            .filter(is_served)
-            .map(|slot| slot.served)
-            .partition(|one| one.protocol == Protocol::Http && one.client_auth.is_none() && one.own_port.is_none());
-        Gateway { created: self.record.header.created.unwrap_or_default().0, listeners, newer_listeners }
+        let listeners = self.slots.into_iter().filter(is_served).map(|slot| slot.served).collect();
+        Gateway { created: self.record.header.created.unwrap_or_default().0, listeners, ..Gateway::default() }
     }
 }

@@ -4,7 +4,7 @@ use crate::budget::Cost;
 use crate::listeners::Slot;
 use crate::parent::{Parent, names};
 use crate::policies::Policies;
-use crate::rules::{self, Reader};
+use crate::rules::Reader;
 use crate::world::World;
 use crate::{CONTROLLER, GROUP, Problem, condition, raised};
 use edge_config::options::BackendTls;
@@ -125,7 +125,8 @@ fn attach_to(
     let costs =
         slots.iter().map(|slot| cost.with_hosts(shared_names(views::Route::of(&object), &slot.served.hostname).len()));
     world.budget.borrow_mut().spend(route.record, costs.sum())?;
-    let (mut conflict, mut is_attached, is_newer) = (None, false, rules.iter().any(rules::is_newer));
+    let mut conflict = None;
+    let mut is_attached = false;
     for slot in slots {
         let mut hostnames = shared_names(views::Route::of(&object), &slot.served.hostname);
         conflict = hostnames.extract_if(.., |name| denied.contains(name)).last().or(conflict);
@@ -133,8 +134,7 @@ fn attach_to(
             continue;
         }
         is_attached = true;
-        let served = if is_newer && !route.is_closed { &mut slot.served.newer_rules } else { &mut slot.served.rules };
-        served.extend(rules.iter().map(|rule| Rule { hostnames: hostnames.clone(), ..rule.clone() }));
+        slot.served.rules.extend(rules.iter().map(|rule| Rule { hostnames: hostnames.clone(), ..rule.clone() }));
         if !route.is_closed {
             slot.routes.insert(route.record.key.clone());
         }

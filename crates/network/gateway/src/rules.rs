@@ -166,12 +166,3 @@ impl Reader<'_> {
         }
     }
 }
-
-/// Whether workers before feature level 4 would serve a rule wrongly.
-pub(crate) fn is_newer(rule: &Rule) -> bool {
-    let has_pattern =
-        |one: &Match| one.pattern.is_some() || one.headers.iter().chain(&one.query).any(|pair| pair.pattern.is_some());
-    rule.is_grpc
-        || rule.matches.iter().any(has_pattern)
-        || rule.backends.iter().any(|backend| backend.tls.is_some() || backend.filters.is_some())
-}

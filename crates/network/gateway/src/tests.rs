@@ -230,8 +230,6 @@ fn each_route_kind_attaches_only_to_its_own_protocol() {
     let resolution = resolve_among(&stored, Kinds { gateways: vec![&gateway], routes, ..Kinds::default() });
     let status = &resolution.statuses.last().unwrap().1;
     assert_eq!(status["listeners"][4]["conditions"][0]["reason"], "ProtocolConflict");
-    let served = resolution.gateways.values().next().unwrap();
-    assert!(served.listeners.iter().all(|one| one.rules.is_empty()), "older workers must serve none of these");
 
     let mut cluster = netplan::Cluster::default();
     cluster.gateways = resolution.gateways;
@@ -261,7 +259,7 @@ fn a_backend_with_an_invalid_tls_policy_receives_nothing() {
         let kinds = Kinds { gateways: vec![&gateway], routes, policies: vec![&policy], ..Kinds::default() };
         let resolution = resolve_among(&stored, kinds);
         let listener = &resolution.gateways.values().next().unwrap().listeners[0];
-        let backend = &listener.rules.iter().chain(&listener.newer_rules).next().unwrap().backends[0];
+        let backend = &listener.rules[0].backends[0];
         assert_eq!((backend.service.is_some(), backend.tls.is_some()), (is_served, is_served));
     }
 }

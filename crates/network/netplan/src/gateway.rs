@@ -22,7 +22,8 @@ use std::sync::Arc;
 pub struct Gateway {
     pub created: i64,
     pub listeners: Vec<Listener>,
-    /// The listeners that workers before feature level 4 would serve wrongly.
+    /// Only read: masters of feature level 6 send some listeners here, and a worker stores its feed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub newer_listeners: Vec<Listener>,
 }
 
@@ -46,7 +47,8 @@ pub struct Listener {
     /// Present for HTTPS.
     pub certificate: Option<Certificate>,
     pub rules: Vec<Rule>,
-    /// The rules that workers before feature level 4 would serve wrongly.
+    /// Only read, as `Gateway::newer_listeners` is.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub newer_rules: Vec<Rule>,
     pub protocol: Protocol,
     pub client_auth: Option<ClientAuth>,

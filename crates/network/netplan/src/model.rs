@@ -221,7 +221,7 @@ pub struct Slice {
 #[serde(default)]
 pub struct Backend {
     pub service: CompactString,
-    /// Replaces an empty `service`. Workers before feature level 4 ignore it, as they ignore restrictions.
+    /// Replaces an empty `service`. Only masters of feature level 6 set it, and a worker stores its feed.
     #[serde(skip_serializing_if = "is_default")]
     pub newer_service: CompactString,
     pub port_name: CompactString,
@@ -255,7 +255,7 @@ pub struct Ingress {
     pub timeout_seconds: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits: bool,
-    /// It asks for a restriction that the proxy does not apply. Its backends name no Service, for older workers.
+    /// It asks for a restriction that the proxy does not apply. Its backends name no Service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_closed: bool,
     pub default_backend: Option<Backend>,

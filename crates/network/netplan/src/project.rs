@@ -95,7 +95,7 @@ pub fn service(object: &Value) -> model::Service {
     };
     let mut ports: Vec<Port> = typed(spec.ports());
     if external.is_ingress {
-        // A worker of feature level 4 then sends the traffic to the proxy's default ports.
+        // The proxy also listens on these ports of every node, which `destinations` must know.
         ports.iter_mut().for_each(|port| port.node_port = Some(port.port));
     }
     model::Service {
@@ -156,10 +156,9 @@ pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<mod
 
 pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy::Objects) -> model::Ingress {
     let edge_config::nginx::Reading { options, is_closed, .. } = edge_config::nginx::read(object, objects);
-    let is_restricted = is_closed || options.as_ref().is_some_and(|options| options.restricts());
     let backend = |backend: IngressBackend| Backend {
-        service: if is_restricted { "" } else { backend.service().name() }.into(),
-        newer_service: if is_restricted && !is_closed { backend.service().name() } else { "" }.into(),
+        service: if is_closed { "" } else { backend.service().name() }.into(),
+        newer_service: Default::default(),
         port_name: backend.service().port().name().into(),
         port: number(backend.service().port().number()).unwrap_or(0),
     };

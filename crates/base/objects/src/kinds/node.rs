@@ -34,12 +34,12 @@ pub const RUNTIME_UNAVAILABLE: &str = "RuntimeUnavailable";
 /// The worker follows a CA rotation.
 pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
 /// Every supported worker has these, but masters of feature level 6 still look for their names.
-pub const CAPABILITIES_OF_LEVEL_6: [&str; 2] = ["pod-features-2", "tokens"];
+pub const CAPABILITIES_OF_LEVEL_6: [&str; 3] = ["pod-features-2", "tokens", "shared-objects"];
 /// The worker programs Services and serves DNS.
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";
 pub const CAPABILITY_INGRESS: &str = "ingress";
-/// The proxy applies Ingress annotations and every kind of Gateway API route.
+/// The same as `CAPABILITY_INGRESS`. Only masters of feature level 6 look for it.
 pub const CAPABILITY_ROUTES: &str = "routes-2";
 /// The worker mounts persistent volumes, and creates and deletes local ones.
 pub const CAPABILITY_VOLUMES: &str = "volumes";
@@ -47,8 +47,6 @@ pub const CAPABILITY_VOLUMES: &str = "volumes";
 pub const CAPABILITY_VOLUME_DRIVERS: &str = "volume-drivers";
 /// The worker has a guard that kills a pod whose lease has expired.
 pub const CAPABILITY_FENCING: &str = "fencing";
-/// The worker accepts ConfigMaps, Secrets and certificates by reference.
-pub const CAPABILITY_SHARING: &str = "shared-objects";
 /// The worker pulls and describes an image for `Observe.TryPod`.
 pub const CAPABILITY_IMAGE_CHECKS: &str = "image-checks";
 /// A cloud controller manager initializes the Node, and owns its addresses.

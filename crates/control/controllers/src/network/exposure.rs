@@ -36,21 +36,18 @@ pub(super) fn entry_nodes(view: &View) -> Vec<EntryNode<'_>> {
         .collect()
 }
 
-/// The entry nodes whose proxy has a capability and has opened one of the ports. A node with an address in `published`
+/// The entry nodes whose proxy has opened one of the ports. A node with an address in `published`
 /// stays, so that a restart of its worker does not withdraw it.
-pub(super) fn proxy_nodes<'a>(
-    view: &'a View,
-    capability: &str,
-    ports: &[u16],
-    published: &[&str],
-) -> Vec<EntryNode<'a>> {
+pub(super) fn proxy_nodes<'a>(view: &'a View, ports: &[u16], published: &[&str]) -> Vec<EntryNode<'a>> {
     let mut found = Vec::new();
     for record in view.list(registry::NODE, "", None) {
         let Some(location) = entry_location(record) else { continue };
         let node = record.value();
         let is_open =
             open_on(&node).is_none_or(|open| ports.is_empty() || ports.iter().any(|port| open.contains(port)));
-        if has_capability(&node, capability) && (is_open || published.iter().any(|text| location.has(text))) {
+        if has_capability(&node, node::CAPABILITY_INGRESS)
+            && (is_open || published.iter().any(|text| location.has(text)))
+        {
             found.push(EntryNode { name: record.key.name.as_str(), location });
         }
     }

@@ -4,7 +4,6 @@ use crate::network::{conditions, exposure, gateway_service};
 use crate::wakes::versions;
 use crate::{ANY_KIND, Context, Definition, Plan};
 use netplan::gateway::Gateway;
-use objects::kinds::node::{CAPABILITY_NETWORK, CAPABILITY_ROUTES};
 use objects::views::{self, ConfigMap, GatewayStatus};
 use objects::{Key, Value, json, registry};
 use state::{Event, View};
@@ -50,11 +49,9 @@ fn shared_addresses(
     served: &Gateway,
     view: &View,
 ) -> Result<Vec<IpAddr>, (&'static str, String)> {
-    let is_newer = !served.newer_listeners.is_empty() || served.listeners.iter().any(|one| !one.newer_rules.is_empty());
-    let capability = if is_newer { CAPABILITY_ROUTES } else { CAPABILITY_NETWORK };
-    let ports = Vec::from_iter(served.listeners.iter().chain(&served.newer_listeners).map(|listener| listener.port));
+    let ports = Vec::from_iter(served.listeners.iter().map(|listener| listener.port));
     let published = Vec::from_iter(object.status().addresses().iter().map(|address| address.value()));
-    let nodes = exposure::proxy_nodes(view, capability, &ports, &published);
+    let nodes = exposure::proxy_nodes(view, &ports, &published);
     let mut addresses = Vec::from_iter(exposure::addresses_of(&nodes).listed.iter().filter_map(|address| address.ip));
     if addresses.is_empty() {
         let why = "no Ready worker runs the proxy; it needs root, the containerd runtime and free ports";

@@ -7,7 +7,6 @@ use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
 use edge_config::options::Options;
 use gateway::key_pair::KeyPair;
-use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
 use objects::views::{self, Service, ServicePort, ServiceType};
 use objects::{Event, Key, Record, Value, json, registry};
@@ -43,14 +42,11 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let mut object = record.value();
-    // An older worker does not serve a route whose restrictions it cannot apply.
-    let is_restricted = edge_config::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
-    let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
     let stored = views::Ingress::of(&object).status().load_balancer().ingress();
     let published = Vec::from_iter(stored.iter().flat_map(|entry| [entry.ip(), entry.hostname()]));
     let mut addresses = Vec::from_iter(super::ingress_address::assigned(view).into_iter().map(Address::of));
     if addresses.is_empty() {
-        addresses = exposure::addresses_of(&exposure::proxy_nodes(view, needed, &[80, 443], &published)).listed;
+        addresses = exposure::addresses_of(&exposure::proxy_nodes(view, &[80, 443], &published)).listed;
     }
     let entries: Vec<Value> = addresses.iter().map(Address::entry).collect();
     let mut warnings = Vec::new();

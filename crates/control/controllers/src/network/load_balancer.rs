@@ -115,11 +115,11 @@ fn status_entry(address: &Address) -> Value {
 fn candidates<'a>(key: &Key, service: views::Service, view: &'a View) -> Vec<EntryNode<'a>> {
     let mut nodes = exposure::entry_nodes(view);
     if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_some() {
-        let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_ROUTES);
+        let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_INGRESS);
         nodes.retain(|entry| view.get(&Key::new(registry::NODE, "", entry.name)).is_some_and(|node| has_proxy(node)));
         if service.annotation(netplan::project::GATEWAY_ANNOTATION) == Some(netplan::project::INGRESS_GATEWAY) {
             // Another program can have the ports of a node. The current node stays during a restart of its worker.
-            let open = exposure::proxy_nodes(view, node::CAPABILITY_ROUTES, &[80, 443], &[]);
+            let open = exposure::proxy_nodes(view, &[80, 443], &[]);
             let kept = BTreeSet::from_iter(open.iter().map(|node| node.name).chain(service.annotation(ANNOUNCED_BY)));
             nodes.retain(|node| kept.contains(node.name));
         }

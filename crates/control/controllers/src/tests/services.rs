@@ -314,7 +314,7 @@ fn ingresses_can_share_an_address_that_moves_to_a_node_with_a_proxy() {
     let add_node = |cluster: &mut Cluster, n, ports: &[u32]| {
         let key = cluster.entry_node(n);
         cluster.change(&key, |node| {
-            let capabilities = format!("feed,network,ingress,{}", objects::kinds::node::CAPABILITY_ROUTES);
+            let capabilities = "feed,network,ingress";
             node.set("metadata.annotations", json!({"balsa.dev/capabilities": capabilities}));
             edge_config::ports::set(node, ports);
         });
