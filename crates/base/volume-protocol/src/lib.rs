@@ -1,8 +1,8 @@
 //! The jobs that masters give to workers for their volumes, and a worker's requests about them.
 //!
-//! `wire` converts these types to and from protobuf. `level4` serves members that lack the capability `volume-jobs`.
+//! `wire` converts these types to and from protobuf.
 
-pub mod level4;
+pub mod json_calls;
 mod wire;
 
 pub use wire::{decode_request, decode_response, encode_request, encode_response};
@@ -12,15 +12,14 @@ use objects::volumes::protocol::{Source, Texts};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
-pub const CAPABILITY: &str = "volume-jobs";
 /// The channel of the first frame of a stream that a worker opens for `Work::Receive`.
 pub const TRANSFER_CHANNEL: u32 = 1;
 /// The type of the stream that the master then requests from the sender. Its parameters are `uid` and `attempt`.
 pub const TRANSFER_STREAM: &str = "move";
 
 /// The object that asks for a job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "level4::Subject", into = "level4::Subject")]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "json_calls::Subject")]
 pub struct Subject {
     pub kind: u16,
     pub namespace: String,
@@ -28,8 +27,8 @@ pub struct Subject {
     pub uid: String,
 }
 
-/// Work for one worker, which repeats it until a master has recorded its result. Its JSON form is that of level 4.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Work for one worker, which repeats it until a master has recorded its result.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Job {
     pub subject: Subject,
     pub driver: String,
@@ -140,12 +139,7 @@ pub enum Request {
 #[derive(Clone, PartialEq)]
 pub enum Response {
     Done,
-    /// A master of level 4 leaves the claim's `namespace` empty.
-    Repository {
-        credentials: Texts,
-        is_check_due: bool,
-        namespace: String,
-    },
+    Repository { credentials: Texts, is_check_due: bool, namespace: String },
     Turn(bool),
     Address(SocketAddr),
     Use(VolumeUse),
@@ -153,7 +147,7 @@ pub enum Response {
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// Level 4 recognizes this text.
+    /// A worker of feature level 6 recognizes this text in a JSON response.
     #[error("the job was withdrawn")]
     Withdrawn,
     #[error("{0}")]

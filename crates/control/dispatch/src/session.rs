@@ -378,14 +378,6 @@ async fn take_in(
                     }
                 });
             }
-            Some(from_worker::Message::VolumeDone(task)) => {
-                let (front, node) = (front.clone(), node.to_string());
-                storing.spawn(async move {
-                    if let Err(error) = volume_service::finish_task(&front, &node, &task).await {
-                        tracing::debug!(%node, %error, "failed to store a finished volume task; the worker will resend it");
-                    }
-                });
-            }
             Some(from_worker::Message::VolumeCall(_) | from_worker::Message::VolumeJobRequest(_))
                 if calls.len() >= VOLUME_CALLS_MAX => {}
             Some(from_worker::Message::VolumeJobRequest(request)) => {
@@ -428,7 +420,7 @@ async fn send_assignments(
     let mut assigned = Assigned::in_epoch(node, epoch);
     let mut complete = true;
     let authenticator = &front.services.authenticator;
-    let mut volumes = volume_service::Sent::new(&hello.capabilities);
+    let mut volumes = volume_service::Sent::default();
     let mut next_feed = tokio::time::Instant::now();
     // A change of the feed wakes every session, and must not cost a lookup of every pod.
     let mut is_only_feed = false;

@@ -10,10 +10,9 @@ use objects::volumes::holders::{self, Hold};
 use objects::volumes::protocol::Source;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, SOURCE};
 use objects::{Event, Key, KindId, Record, ValueExt, json, registry};
-use protos::dispatch as pb;
 use state::{Op, View};
 use std::sync::Arc;
-use volume_protocol::{Error, Job, Outcome, Request, Response, Subject, Work, level4};
+use volume_protocol::{Error, Job, Outcome, Request, Response, Subject, Work};
 
 pub fn snapshot_kind(view: &View) -> Option<KindId> {
     let definition =
@@ -25,7 +24,7 @@ pub(crate) fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {
     [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].into_iter().chain(snapshot_kind(view))
 }
 
-/// Whether the object asks for an empty `local` volume, or for its deletion. Workers since feature level 2 can do that.
+/// Whether the object asks for an empty `local` volume, or for its deletion.
 pub(crate) fn is_task(record: &Record) -> bool {
     record.key.kind == registry::PERSISTENT_VOLUME && record.header.labels.contains_key(TASK)
 }
@@ -83,12 +82,6 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     }
     let (object, key) = (record.value(), &record.key);
     let (name, uid) = (key.name.to_string(), record.header.uid.to_string());
-    if is_task(record) {
-        let (delete, handle) =
-            (object.label(TASK) == Some("delete"), PersistentVolume::of(&object).spec().csi().volume_handle().into());
-        let job = level4::job_of_task(&pb::VolumeTask { name, uid, handle, delete });
-        return if delete && !is_reclaimed(PersistentVolume::of(&object)) { None } else { Some(job) };
-    }
     let job = |driver: &str, handle: &str, work| Job {
         subject: Subject {
             kind: key.kind.0,
@@ -103,6 +96,15 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     let on_volume =
         |volume: PersistentVolume, work| job(volume.spec().csi().driver(), volume.spec().csi().volume_handle(), work);
     match key.kind {
+        registry::PERSISTENT_VOLUME if is_task(record) => {
+            let volume = PersistentVolume::of(&object);
+            let work = match object.label(TASK) {
+                Some("delete") if is_reclaimed(volume) => Work::Delete,
+                Some("delete") => return None,
+                _ => Work::Create { bytes: 0, fs_type: String::new(), is_block: false, source: Source::Empty },
+            };
+            Some(job(objects::storage::LOCAL_DRIVER, volume.spec().csi().volume_handle(), work))
+        }
         registry::PERSISTENT_VOLUME if object.label(JOB).is_none() && object.annotation(moves::RECORD).is_some() => {
             let (handle, work) = transfers::work_of(record, node)?;
             Some(job(PersistentVolume::of(&object).spec().csi().driver(), &handle, work))
@@ -277,16 +279,8 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
             transfers::edit(changes, record, |moving| moving.last_error = shortened(why));
         }
         (Work::Backup { .. }, _) => {
-            let mut result = result.clone();
-            // A worker of level 4 does not name the repository.
-            if let Ok(outcome) = &mut result
-                && outcome.repository.is_empty()
-                && let Ok(credentials) = repositories::credentials(view, node, job)
-            {
-                outcome.repository = backup::repository_id(&credentials);
-            }
             repositories::end_turn(changes, job);
-            finish_backup(changes, record, &result)?;
+            finish_backup(changes, record, result)?;
         }
         (Work::Release { .. }, Ok(_)) => {
             let mut holders = holders::of(&object).map_err(|error| error.to_string())?;

@@ -21,7 +21,7 @@ use objects::{Event, Key, KindId, Record, Value, json, registry};
 use protos::dispatch as pb;
 use state::{Outcome, Txn, View};
 use stdx::contain::{self, Unit};
-use volume_protocol::{Error, Job, Request, Response, level4};
+use volume_protocol::{Error, Job, Request, Response, json_calls};
 
 /// A call that loses a race against another write is decided again this often.
 const RACES_MAX: usize = 20;
@@ -132,17 +132,11 @@ pub async fn respond_about_job(front: &Front, node: &str, message: pb::VolumeJob
     volume_protocol::encode_response(id, result)
 }
 
-/// Records the task of a worker of level 4.
-pub async fn finish_task(front: &Front, node: &str, task: &pb::VolumeTask) -> Result<(), Error> {
-    let finished = Request::Finished(Ok(volume_protocol::Outcome::default()));
-    perform_job(front, node, level4::job_of_task(task), finished).await.map(drop)
-}
-
-/// Responds to a call about a driver, or to a worker of level 4 about a job.
+/// Responds to a call about a driver, or to a worker of feature level 6 about a job.
 pub async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
-    let result = if let Ok(about_job) = serde_json::from_slice::<level4::Call>(&call.body) {
+    let result = if let Ok(about_job) = serde_json::from_slice::<json_calls::Call>(&call.body) {
         let (job, request) = about_job.into_request();
-        level4::encode_response(perform_job(front, node, job, request).await)
+        json_calls::encode_response(perform_job(front, node, job, request).await)
     } else {
         match serde_json::from_slice(&call.body) {
             Ok(parsed) => {

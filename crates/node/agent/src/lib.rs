@@ -145,7 +145,7 @@ impl Shared {
         let logs = Arc::new(logs::State::new(base.clone(), events.clone()));
         let images = Arc::new(images::State::new(base.clone(), events.clone()));
         let network = network::State::new(base.clone(), events.clone(), up.clone());
-        let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone(), network.feed.clone()));
+        let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone()));
         let node = node::State::new(base.clone(), events.clone(), images.clone(), &network);
         let health = node.health.subscribe();
         let monitor = Arc::new(monitor::State::new(base.clone(), up, health, &network, volumes.mounts.clone()));

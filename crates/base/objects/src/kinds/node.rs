@@ -34,7 +34,7 @@ pub const RUNTIME_UNAVAILABLE: &str = "RuntimeUnavailable";
 /// The worker follows a CA rotation.
 pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
 /// Every supported worker has these, but masters of feature level 6 still look for their names.
-pub const CAPABILITIES_OF_LEVEL_6: [&str; 3] = ["pod-features-2", "tokens", "shared-objects"];
+pub const CAPABILITIES_OF_LEVEL_6: [&str; 4] = ["pod-features-2", "tokens", "shared-objects", "volume-jobs"];
 /// The worker programs Services and serves DNS.
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";

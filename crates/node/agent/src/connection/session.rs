@@ -398,7 +398,6 @@ async fn handle(
         Some(to_worker::Message::Probe(_)) => {}
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(&shared.fence, &renewal),
         Some(to_worker::Message::VolumeJobs(list)) => shared.volumes.jobs.receive(list),
-        Some(to_worker::Message::VolumeTasks(list)) => shared.volumes.jobs.receive_level_4(list),
         Some(to_worker::Message::VolumeResponse(response)) => {
             shared.volumes.volume_calls.receive(Reply::Json(response))
         }

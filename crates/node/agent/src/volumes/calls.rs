@@ -1,12 +1,10 @@
 //! Calls to the master about volumes, over the worker's session.
 
 use super::State;
-use objects::Value;
 use objects::volumes::protocol::Call;
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use protos::dispatch::from_worker::Message;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,22 +62,19 @@ async fn exchange(state: &State, message: impl FnOnce(u64) -> Message) -> Option
     reply.ok().flatten()
 }
 
-/// The inner result is the master's.
-pub(super) async fn in_json(state: &State, call: &(impl Serialize + Sync)) -> Result<Result<Value, String>, String> {
+pub(crate) async fn call<T: DeserializeOwned>(state: &State, call: Call) -> Result<T, String> {
     let body = objects::json!(call).to_string().into();
     let Some(Reply::Json(response)) = exchange(state, |id| Message::VolumeCall(pb::VolumeCall { id, body })).await
     else {
         return Err(NO_RESPONSE.into());
     };
-    serde_json::from_slice(&response.body).map_err(|error| error.to_string())
+    serde_json::from_slice::<Result<T, String>>(&response.body).map_err(|error| error.to_string())?
 }
 
-pub(crate) async fn call<T: DeserializeOwned>(state: &State, call: Call) -> Result<T, String> {
-    serde_json::from_value(in_json(state, &call).await??).map_err(|error| error.to_string())
-}
-
-pub(super) async fn about_job(state: &State, job: Job, request: Request) -> Result<Response, Error> {
-    match exchange(state, |id| Message::VolumeJobRequest(volume_protocol::encode_request(id, job, request))).await {
+pub(super) async fn about_job(state: &State, job: &Job, request: Request) -> Result<Response, Error> {
+    match exchange(state, |id| Message::VolumeJobRequest(volume_protocol::encode_request(id, job.clone(), request)))
+        .await
+    {
         Some(Reply::AboutJob(response)) => volume_protocol::decode_response(response),
         _ => Err(Error::Unavailable(NO_RESPONSE.into())),
     }

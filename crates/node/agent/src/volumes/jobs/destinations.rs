@@ -3,7 +3,6 @@
 //! The worker resolves a name and rejects its own loopback and link-local addresses. A master applies the NetworkPolicies,
 //! because only it knows the pods of all nodes. The connection then goes to the very address that was checked.
 
-use super::masters;
 use crate::volumes::State;
 use objects::destination::service_of;
 use std::collections::BTreeMap;
@@ -53,27 +52,7 @@ impl Checked {
         Checked { state, job, allowed: Mutex::default() }
     }
 
-    /// A master of level 4 cannot decide, so nothing that may lead to an isolated pod is allowed.
-    fn decide_alone(&self, to: &Destination) -> Result<SocketAddr, Error> {
-        const REMEDY: &str = "a repository inside the cluster needs newer masters; upgrade them";
-        let address: IpAddr = to.host.parse().map_err(|_| REMEDY)?;
-        let cluster = &self.state.feed.lock().cluster;
-        let mut ranges = cluster.settings.pod_cidrs.iter().chain(&cluster.settings.service_cidrs);
-        let mut external = cluster.services.values().filter_map(|service| service.external.as_ref());
-        let is_inside = to.is_local
-            || ranges.any(|range| range.contains(&address))
-            || cluster.nodes.values().any(|node| node.addresses.contains(&address))
-            || external.any(|own| own.external_ips.contains(&address) || own.load_balancer_ips.contains(&address));
-        if is_inside && !cluster.policies.is_empty() {
-            return Err(REMEDY.into());
-        }
-        Ok(SocketAddr::new(address, to.port))
-    }
-
     async fn ask(&self, to: Destination) -> Result<SocketAddr, Error> {
-        if self.state.jobs.has_level_4_master() {
-            return self.decide_alone(&to);
-        }
         let mut allowed = self.allowed.lock().await;
         allowed.retain(|_, (at, _)| at.elapsed() < KEPT_FOR);
         let earlier = allowed.get(&to).copied();
@@ -82,7 +61,7 @@ impl Checked {
         {
             return Ok(address);
         }
-        let request = masters::request(&self.state, &self.job, Request::Connect(to.clone()));
+        let request = crate::volumes::calls::about_job(&self.state, &self.job, Request::Connect(to.clone()));
         match tokio::join!(request, tokio::time::sleep(ASK_EVERY)).0 {
             Ok(Response::Address(address)) => {
                 allowed.insert(to, (Instant::now(), address));

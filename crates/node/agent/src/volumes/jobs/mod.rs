@@ -74,7 +74,7 @@ async fn until_withdrawn(state: &State, job: &Job, progress: &watch::Sender<u8>)
             () = tokio::time::sleep(REPORT_EVERY) => is_listed = state.jobs.listed.borrow().contains(job),
         }
         let percent = *progress.borrow();
-        if let Err(Error::Withdrawn) = masters::request(state, job, Request::Progress(percent)).await {
+        if let Err(Error::Withdrawn) = crate::volumes::calls::about_job(state, job, Request::Progress(percent)).await {
             return;
         }
     }
@@ -96,7 +96,9 @@ async fn attempt(state: &Arc<State>, job: &Job) -> Option<Result<Outcome, String
 async fn attend(state: Arc<State>, job: Job) {
     for n_failures in 1.. {
         let Some(result) = attempt(&state, &job).await else { break };
-        while let Err(Error::Unavailable(_)) = masters::request(&state, &job, Request::Finished(result.clone())).await {
+        while let Err(Error::Unavailable(_)) =
+            crate::volumes::calls::about_job(&state, &job, Request::Finished(result.clone())).await
+        {
             tokio::time::sleep(RESTART_AFTER).await;
         }
         // The masters start the next attempt at a backup or a transfer.

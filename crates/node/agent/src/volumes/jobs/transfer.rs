@@ -3,7 +3,7 @@
 use super::journal::Journal;
 use super::receive::Receiving;
 use super::send::Sending;
-use super::{masters, turns, work};
+use super::{turns, work};
 use crate::volumes::{State, faults};
 use anyhow::{Context, Result};
 use disks::transfer::{Link, Sandbox};
@@ -41,7 +41,7 @@ impl Shared {
     /// Waits for a master, because the transfer itself needs none.
     pub(super) async fn request(&mut self, request: Request) -> Result<Response> {
         loop {
-            let result = masters::request(&self.state, &self.job, request.clone()).await;
+            let result = crate::volumes::calls::about_job(&self.state, &self.job, request.clone()).await;
             self.is_withdrawn |= matches!(result, Err(Error::Withdrawn));
             if !matches!(result, Err(Error::Unavailable(_))) {
                 return Ok(result?);

@@ -4,7 +4,7 @@ use super::destinations::Checked;
 use super::journal::{Entry, Journal};
 use super::mounted::{self, Mounted};
 use super::turns::{self, Turn};
-use super::{hooks, masters, rename, sweep, transfer};
+use super::{hooks, rename, sweep, transfer};
 use crate::tasks::blocking;
 use crate::volumes::copies::{self, Copying};
 use crate::volumes::{State, drivers, faults};
@@ -184,7 +184,8 @@ impl Attempt {
     }
 
     async fn request(&mut self, request: Request) -> Result<Response> {
-        let result = self.cancel.unless_cancelled(masters::request(&self.state, &self.job, request)).await?;
+        let result =
+            self.cancel.unless_cancelled(crate::volumes::calls::about_job(&self.state, &self.job, request)).await?;
         self.is_withdrawn |= matches!(result, Err(Error::Withdrawn));
         Ok(result?)
     }
