@@ -9,8 +9,6 @@ use crate::{Value, storage};
 
 /// On a Node: the newest epoch for which its worker has stopped the pods that the masters do not know.
 pub const SETTLED_EPOCH: &str = "balsa.dev/settled-epoch";
-/// The worker reports that epoch.
-pub const CAPABILITY: &str = "settling";
 /// The object has the name of a node that has not settled.
 pub const WAIT_KIND: &str = "UnsettledNode";
 

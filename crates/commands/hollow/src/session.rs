@@ -41,7 +41,8 @@ impl Worker {
         let (fleet, (outbox, outgoing)) = (&self.fleet, mpsc::unbounded_channel());
         let capabilities = [CAPABILITY_DETACHED, CAPABILITY_NETWORK_POLICY]
             .into_iter()
-            .chain(CAPABILITIES_OF_LEVEL_6)
+            // A hollow worker never settles after a restore, so a master must not wait for it.
+            .chain(CAPABILITIES_OF_LEVEL_6.into_iter().filter(|name| *name != "settling"))
             .chain((!fleet.args.no_feed).then_some(CAPABILITY_FEED))
             .map(String::from)
             .collect();

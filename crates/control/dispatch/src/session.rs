@@ -103,7 +103,6 @@ impl DispatchService {
             _ => Status::invalid_argument(status.message),
         };
         let reported = intake::own_node(&node, &hello).map_err(rejection)?;
-        tunnels::admit(&view, &node, &hello).map_err(rejection)?;
         succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
         intake::hello(&self.front, view, &node, &hello, reported).await.map_err(rejection)?;
         let registered = tunnels::register(&self.front, (&node, &hello), self.origin, hello.tunnel.as_ref()).await;

@@ -1,6 +1,6 @@
 //! Finds the node for which a pod must wait after a restore. `objects::settling` describes the protocol.
 
-use objects::kinds::node::Summary;
+use objects::kinds::node::{CAPABILITY_DETACHED, Summary};
 use objects::views::{Object, Pod};
 use objects::{Key, Record, Value, registry, settling, storage};
 use state::View;
@@ -11,7 +11,8 @@ fn is_unsettled(node: &Record, epoch: u64) -> bool {
     let summary = Summary::of(node);
     let is_in_backup = node.header.created.is_none_or(|created| created.0.unsigned_abs() < epoch);
     summary.settled_epoch < epoch
-        && summary.has_capability(settling::CAPABILITY)
+        && !summary.boot_id.is_empty()
+        && !summary.has_capability(CAPABILITY_DETACHED)
         && !summary.is_out_of_service
         && (is_in_backup || summary.ready == "True")
 }

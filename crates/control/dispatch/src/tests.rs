@@ -3,7 +3,7 @@
 use crate::assigned::Assigned;
 use crate::*;
 use objects::{Key, Value, ValueExt, json, registry};
-use state::{LeaderId, Op, Outcome, State, Txn};
+use state::{LeaderId, Op, Outcome, State, Txn, View};
 
 /// The state, and how many objects there have been.
 #[derive(Default)]
@@ -189,14 +189,14 @@ fn a_worker_is_sent_its_pods_when_they_come_and_go() {
 
 #[test]
 fn after_a_restore_a_unique_pod_waits_for_every_other_node() {
-    use objects::settling::{CAPABILITY, SETTLED_EPOCH};
+    use objects::settling::SETTLED_EPOCH;
     let mut cluster = Cluster::default();
     let worker = |settled: &str, taint: &str| {
-        let annotations = json!({objects::kinds::node::CAPABILITIES: CAPABILITY, SETTLED_EPOCH: settled});
+        let annotations = json!({objects::kinds::node::BOOT_ID: "b", SETTLED_EPOCH: settled});
         json!({"metadata": {"annotations": annotations}, "spec": {"taints": [{"key": taint}]}})
     };
     ["w1", "w2", "w3"].into_iter().for_each(|name| cluster.put(node(name), worker("5", "t")));
-    cluster.put(node("w4-older"), json!({}));
+    cluster.put(node("w4-without-a-worker"), json!({}));
     let owner = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "u"}]);
     cluster.put(pod("db-0"), json!({"metadata": {"ownerReferences": owner}, "spec": {"nodeName": "w1"}}));
     let claim = Key::new(registry::PERSISTENT_VOLUME_CLAIM, "default", "c");

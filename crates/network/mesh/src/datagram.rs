@@ -1,7 +1,7 @@
 //! The datagrams that share the tunnel's UDP port with WireGuard.
 //!
 //! Each is `MAGIC`, a `Datagram` in postcard, and padding. The sender of a probe appends a tag over all of that. These
-//! cross versions, so append variants only. A pong has a `Receipt` instead of padding, which feature level 5 ignores.
+//! cross versions, so append variants only. A pong has a `Receipt` instead of padding.
 
 use crate::Malformed;
 use crate::status::PathFault;

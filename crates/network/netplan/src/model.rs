@@ -89,7 +89,7 @@ pub struct Node {
     /// Its `ExternalIP` addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub public: Vec<IpAddr>,
-    /// The host's addresses with their prefix lengths. Before feature level 6, a worker reports only `addresses` here.
+    /// The host's addresses with their prefix lengths.
     pub links: Vec<IpNet>,
     pub pod_cidrs: Vec<IpNet>,
     pub zone: CompactString,

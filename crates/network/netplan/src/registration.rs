@@ -5,7 +5,7 @@ use crate::model::{self, TunnelIdentity};
 use mesh::{Phase, Progress};
 use objects::kinds::node::{CAPABILITY_NETWORK, Summary, tunnel_addresses};
 use objects::views::Node;
-use objects::{Record, Value, ValueExt, encryption};
+use objects::{Record, Value, ValueExt};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -50,7 +50,6 @@ pub fn progress(node: &Record) -> Option<Progress> {
     let summary = Summary::of(node);
     let has_subnet = || !node.view::<Node>().spec().pod_cidrs().is_empty();
     let phase = match Registration::of(node) {
-        _ if encryption::is_too_old(&summary) => Phase::Off,
         Some(registration) => registration.phase?,
         None if summary.has_capability(CAPABILITY_NETWORK) && has_subnet() => Phase::Off,
         None => return None,

@@ -31,10 +31,9 @@ pub const BOOT_ID: &str = "balsa.dev/boot-id";
 pub const TRUST_STEP: &str = "balsa.dev/trust-step";
 /// A condition that is present while the container runtime does not respond.
 pub const RUNTIME_UNAVAILABLE: &str = "RuntimeUnavailable";
-/// The worker follows a CA rotation.
-pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
 /// Every supported worker has these, but masters of feature level 6 still look for their names.
-pub const CAPABILITIES_OF_LEVEL_6: [&str; 4] = ["pod-features-2", "tokens", "shared-objects", "volume-jobs"];
+pub const CAPABILITIES_OF_LEVEL_6: [&str; 7] =
+    ["pod-features-2", "tokens", "shared-objects", "volume-jobs", "encryption", "settling", "ca-rotation"];
 /// The worker programs Services and serves DNS.
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";

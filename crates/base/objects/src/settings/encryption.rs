@@ -1,9 +1,8 @@
 //! The settings of the encrypted network, in the ConfigMap `kube-system/balsa-network`.
 
-use crate::kinds::node::{CAPABILITY_DETACHED, Summary};
 use crate::strategy::Objects;
 use crate::views::ConfigMap;
-use crate::{FieldErrors, Value, ValueExt, json, network, registry, tunnel_port};
+use crate::{FieldErrors, Value, ValueExt, json, network, tunnel_port};
 use std::sync::Arc;
 
 pub const ENCRYPTION: &str = "encryption";
@@ -11,12 +10,9 @@ pub const WIREGUARD: &str = "wireguard";
 pub const RELAYS: &str = "relays";
 pub const RELAY_MEGABITS: &str = "relayMegabitsPerSecond";
 pub const KEY_ROTATION: &str = "keyRotation";
-/// The worker follows these settings.
-pub const CAPABILITY: &str = "encryption";
 
 /// Every worker keeps a connection to each relay.
 const RELAYS_MAX: usize = 16;
-const NAMED_WORKERS_MAX: usize = 10;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
@@ -62,11 +58,6 @@ impl Settings {
     }
 }
 
-/// Whether a node's worker would keep sending plain text.
-pub fn is_too_old(node: &Summary) -> bool {
-    !node.boot_id.is_empty() && !node.has_capability(CAPABILITY) && !node.has_capability(CAPABILITY_DETACHED)
-}
-
 /// Validates a write that switches encryption on or off in an existing cluster.
 pub(super) fn validate_switch(data: &Value, objects: &dyn Objects, errors: &mut FieldErrors) {
     let is_on = Settings::parse(data, &mut FieldErrors::default()).is_on;
@@ -78,16 +69,8 @@ pub(super) fn validate_switch(data: &Value, objects: &dyn Objects, errors: &mut 
     if !is_on || Settings::of(objects).is_on || objects.get(&network::key()).is_none() {
         return;
     }
-    let old = Vec::from_iter(objects.all(registry::NODE).filter(|node| is_too_old(&Summary::of(node))));
-    let names = Vec::from_iter(old.iter().take(NAMED_WORKERS_MAX).map(|node| node.key.name.as_str())).join(", ");
     let path = format!("data[{ENCRYPTION}]");
-    if !old.is_empty() {
-        let more = if old.len() > NAMED_WORKERS_MAX { " and others" } else { "" };
-        errors.forbidden(
-            path,
-            &format!("these workers are too old to encrypt: {names}{more}; upgrade them, or delete their Nodes"),
-        );
-    } else if let Some(user) = tunnel_port::user(objects) {
+    if let Some(user) = tunnel_port::user(objects) {
         errors.forbidden(
             path,
             &format!("{user} uses port {}, which the tunnel needs; change that port first", tunnel_port::PORT),

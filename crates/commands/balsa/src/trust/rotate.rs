@@ -163,12 +163,6 @@ impl Args {
     }
 
     fn begin(&self, access: &Access, trust: &Trust) -> Result<()> {
-        let workers = self.workers(access)?;
-        let old: Vec<&str> =
-            workers.iter().filter(|worker| !worker.can_follow).map(|worker| worker.name.as_str()).collect();
-        if !old.is_empty() {
-            bail!("these workers cannot follow a rotation: {}; upgrade them, or pass --skip-worker", old.join(", "));
-        }
         super::update(access, |stored| Ok(rotation_steps::start(stored, trust.extras.step)?))
     }
 }

@@ -5,7 +5,7 @@
 
 use ::trust::{Ca, Trust};
 use authz::Role;
-use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
+use objects::kinds::node::{self, CAPABILITY_DETACHED, TRUST_STEP};
 use objects::views::{ContainerStatus, Node, Pod, Volume};
 use objects::{Timestamp, Value, ValueExt};
 use pki::{Authority, Credential, join_tokens};
@@ -13,8 +13,6 @@ use pki::{Authority, Credential, join_tokens};
 /// A worker that must follow the rotation.
 pub(super) struct Worker {
     pub(super) name: String,
-    /// Older workers cannot replace their CA.
-    pub(super) can_follow: bool,
     /// The step that its certificate and CAs are at.
     pub(super) step: u64,
 }
@@ -27,7 +25,6 @@ impl Worker {
         }
         Some(Worker {
             name: Node::of(node).name().into(),
-            can_follow: node::has_capability(node, CAPABILITY_CA_ROTATION),
             step: node.annotation(TRUST_STEP).and_then(|text| text.parse().ok()).unwrap_or(0),
         })
     }
@@ -99,14 +96,13 @@ mod tests {
 
     #[test]
     fn only_real_workers_are_awaited() {
-        let of = |annotations: Value| {
-            Worker::of(&json!({"metadata": {"annotations": annotations}})).map(|one| (one.can_follow, one.step))
-        };
+        let of =
+            |annotations: Value| Worker::of(&json!({"metadata": {"annotations": annotations}})).map(|one| one.step);
         assert_eq!(of(json!({})), None);
         assert_eq!(of(json!({node::BOOT_ID: "b", node::CAPABILITIES: CAPABILITY_DETACHED})), None);
-        assert_eq!(of(json!({node::BOOT_ID: "b"})), Some((false, 0)));
-        let current = json!({node::BOOT_ID: "b", node::CAPABILITIES: CAPABILITY_CA_ROTATION, TRUST_STEP: "2"});
-        assert_eq!(of(current), Some((true, 2)));
+        assert_eq!(of(json!({node::BOOT_ID: "b"})), Some(0));
+        let current = json!({node::BOOT_ID: "b", TRUST_STEP: "2"});
+        assert_eq!(of(current), Some(2));
     }
 
     #[test]

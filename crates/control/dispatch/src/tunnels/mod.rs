@@ -12,10 +12,10 @@ use mesh::config::Relaying;
 use mesh::{Phase, Progress, PublicKey};
 use netplan::model::{self, TunnelIdentity};
 use netplan::registration::{self, ANNOTATION, Registration};
-use objects::encryption::{CAPABILITY, Settings};
-use objects::kinds::node::{CAPABILITY_DETACHED, Summary};
+use objects::encryption::Settings;
+use objects::kinds::node::Summary;
 use objects::views::{Condition, Node, NodeStatus};
-use objects::{Key, Record, Status, Value, json, registry};
+use objects::{Key, Record, Value, json, registry};
 use protos::dispatch as pb;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,16 +29,6 @@ pub(crate) struct Origin {
     pub(crate) address: IpAddr,
     /// Of the worker's certificate.
     pub(crate) generation: u64,
-}
-
-/// Rejects a worker that would send plain text in an encrypted cluster.
-pub(crate) fn admit(view: &View, node: &str, hello: &pb::Hello) -> Result<(), Status> {
-    let is_safe = hello.capabilities.iter().any(|name| [CAPABILITY, CAPABILITY_DETACHED].contains(&name.as_str()));
-    if is_safe || !Settings::of(view).is_on {
-        return Ok(());
-    }
-    let why = "the cluster's network is encrypted, and this worker is too old for that; upgrade it";
-    Err(Status::forbidden(registry::must(registry::NODE), node, why))
 }
 
 /// The new `seen_at` and `also_at` of a node whose session comes from `source`.

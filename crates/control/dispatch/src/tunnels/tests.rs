@@ -129,16 +129,6 @@ async fn a_key_cannot_be_taken_and_ends_with_its_certificate() {
 }
 
 #[tokio::test]
-async fn an_old_worker_blocks_the_switch_and_cannot_join_after_it() {
-    let (mut cluster, mut errors) = (Cluster::of_two("off").await, FieldErrors::default());
-    cluster.join(3, "network").await;
-    network::validate(&settings("wireguard"), &cluster.front.store.view(), &mut errors);
-    assert!(errors.0[0].message.contains("too old to encrypt: n3;"));
-    let encrypted = Cluster::new("wireguard").await.front.store.view();
-    assert!(admit(&encrypted, "n3", &hello(3, "network")).unwrap_err().message.contains("too old"));
-}
-
-#[tokio::test]
 async fn only_an_explicit_value_switches_encryption_off() {
     let view = Cluster::new("wireguard").await.front.store.view();
     for (mode, is_valid) in [("", false), ("off", true)] {

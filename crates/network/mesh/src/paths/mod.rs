@@ -86,7 +86,7 @@ pub struct Chosen {
     pub round_trip: Duration,
     /// `None` for a relay, and before the first measurement.
     pub mtu: Option<u16>,
-    /// Whether WireGuard's packets arrive, once that is known. It is assumed for a peer that sends no receipts.
+    /// Whether WireGuard's packets arrive, once that is known.
     pub is_delivering: Option<bool>,
 }
 

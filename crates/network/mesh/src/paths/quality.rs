@@ -29,8 +29,6 @@ pub(super) struct Quality {
     delivery: Delivery,
     /// Whether the last packets on the chosen path have arrived. `None` if that is not known yet.
     is_delivering: Option<bool>,
-    /// A peer of feature level 5 sends none.
-    has_receipts: bool,
     /// The peer has restarted, so silence can mean that it lacks the session.
     may_lack_session: bool,
     /// Nothing has arrived since a path was found silent.
@@ -82,7 +80,6 @@ impl Quality {
 
     /// Handles what came with any pong.
     pub(super) fn record_peer(&mut self, now: Duration, receipt: Option<Receipt>) {
-        self.has_receipts = receipt.is_some();
         self.peer_fault = receipt.and_then(|receipt| receipt.avoids).map(|fault| (fault, now));
     }
 
@@ -126,7 +123,7 @@ impl Quality {
 
     /// See `Chosen::is_delivering`.
     pub(super) fn is_delivering(&self) -> Option<bool> {
-        if self.has_receipts { self.is_delivering } else { Some(true) }
+        self.is_delivering
     }
 
     pub(super) fn loses_pings(&self, path: Path) -> bool {

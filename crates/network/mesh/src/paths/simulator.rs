@@ -21,7 +21,7 @@ pub(super) const NATS: [Nat; 4] = [Nat::None, Nat::KeepsPorts, Nat::RandomPorts,
 /// A node's WireGuard. It sends one message in each step while it has traffic.
 #[derive(Default)]
 pub(super) struct Backend {
-    /// `None` stands for a node of feature level 5, which sends no receipts.
+    /// How often it reads its counters. `None` is as often as the userspace back end.
     pub(super) read_every: Option<Duration>,
     /// The share of its messages that a direct path loses, besides `World::loss_percent`.
     pub(super) loss_percent: u64,
@@ -184,7 +184,7 @@ impl World {
 
     fn run_backend(&mut self, i: usize) {
         let (now, Node { backend, paths, has_traffic, .. }) = (self.now, &mut self.nodes[i]);
-        let Some(read_every) = backend.read_every else { return };
+        let read_every = backend.read_every.unwrap_or(POLL_EVERY);
         let arrived = backend.arriving.extract_if(.., |(arrival, _)| *arrival <= now);
         backend.counters.received += arrived.map(|(_, bytes)| bytes).sum::<u64>();
         let mut bytes = if *has_traffic { 1_452 } else { 0 };

@@ -179,7 +179,7 @@ impl Inputs<'_> {
                     continue;
                 }
                 subnets.push(subnet);
-                // A peer of feature level 5 accepts this node's own address under the same condition.
+                // The peer accepts this node's own address under the same condition.
                 let is_direct = !self.own.is_unconfirmed()
                     && !node.is_unconfirmed()
                     && plain.routes.get(&subnet) != Some(&Route::Tunnel);
