@@ -134,7 +134,7 @@ pub(crate) async fn try_pod(front: &Front, sender: Sender, asked: TryPodRequest)
         response.node = node;
         ask_worker(front, &response.node, order).await.unwrap_or_else(Image::Unchecked)
     } else {
-        Image::Unchecked("no ready node with a current worker and containerd could run the pod".into())
+        Image::Unchecked("no ready node with containerd could run the pod".into())
     });
     Ok(response)
 }

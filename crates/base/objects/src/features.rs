@@ -64,27 +64,23 @@ impl Feature {
 impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Feature::PodResources => f.write_str("pod-level resources (needs a current worker with containerd)"),
+            Feature::PodResources => f.write_str("pod-level resources (needs a worker with containerd)"),
             Feature::UserNamespaces => f.write_str("hostUsers: false (needs containerd 2.0 with runc 1.2 or crun)"),
             Feature::ImageVolumes => f.write_str("image volumes (needs containerd 2.1)"),
             Feature::ImageSubPaths => f.write_str("subPath in an image volume (needs containerd 2.2)"),
             Feature::RecursiveReadOnly => f.write_str("recursiveReadOnly (needs containerd 2.0)"),
             Feature::StrictGroups => f.write_str("supplementalGroupsPolicy: Strict (needs containerd 2.0)"),
             Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
-            Feature::StopSignal => f.write_str("stopSignal (needs a current worker with containerd)"),
-            Feature::VolumeDrivers => {
-                f.write_str("csi volumes and volumeDevices (needs a current worker with containerd)")
-            }
-            Feature::ImageContents => {
-                f.write_str("users and volumes from the image (needs a current worker with containerd)")
-            }
+            Feature::StopSignal => f.write_str("stopSignal (needs a worker with containerd)"),
+            Feature::VolumeDrivers => f.write_str("csi volumes and volumeDevices (needs a worker with containerd)"),
+            Feature::ImageContents => f.write_str("users and volumes from the image (needs a worker with containerd)"),
             Feature::FileImages => {
-                f.write_str("volumes with the files of another image (needs a current worker with containerd)")
+                f.write_str("volumes with the files of another image (needs a worker with containerd)")
             }
-            Feature::VolumeCopies => f.write_str("balsa volume copy (needs a current worker with containerd)"),
-            Feature::BuiltInImages => f.write_str(
-                "images from balsa.internal (needs a current worker with containerd; run `balsa doctor` there)",
-            ),
+            Feature::VolumeCopies => f.write_str("balsa volume copy (needs a worker with containerd)"),
+            Feature::BuiltInImages => {
+                f.write_str("images from balsa.internal (needs a worker with containerd; run `balsa doctor` there)")
+            }
             Feature::Handler(name) => write!(f, "the runtime handler {name:?}"),
             Feature::MissingClass(name) => write!(f, "the RuntimeClass {name:?}, which does not exist"),
         }

@@ -32,11 +32,6 @@ pub enum Error {
          that wrote it"
     )]
     FeatureLevel { needs: u32, knows: u32 },
-    #[error(
-        "the state was written by an earlier build in a format that this build cannot read; restore it with that \
-         build, or empty the data directory and join again with a token"
-    )]
-    Earlier,
     #[error("the snapshot contains {found} objects but declares {announced}")]
     Count { found: u64, announced: u64 },
 }
@@ -59,11 +54,7 @@ struct Item {
 }
 
 fn head_of(bytes: &[u8]) -> Result<Head, Error> {
-    match postcard::take_from_bytes(bytes).map_err(|source| Error::Decode { item: 0, source })? {
-        (head, []) => Ok(head),
-        // It held an index of names besides.
-        (_, _) => Err(Error::Earlier),
-    }
+    postcard::from_bytes(bytes).map_err(|source| Error::Decode { item: 0, source })
 }
 
 /// An item, with its length and its CRC-32C before it.

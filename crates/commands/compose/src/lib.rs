@@ -87,7 +87,7 @@ struct Project<'a> {
     awaited: BTreeSet<String>,
     has_several_networks: bool,
     /// Every worker of the target implements `objects::compose`.
-    has_current_workers: bool,
+    has_containerd: bool,
 }
 
 impl Model {
@@ -228,10 +228,10 @@ impl Project<'_> {
         notes.extend(
             self.model.variables.unset.iter().map(|name| format!("the variable {name} is not set, so it is empty")),
         );
-        if !self.has_current_workers {
+        if !self.has_containerd {
             notes.push(
-                "a worker is older than this command, or lacks containerd. So depends_on orders nothing, one-shot services \
-                 run again, volumes do not get the image's files, and names resolve to pods. Upgrade it, and import again"
+                "a worker lacks containerd. So depends_on orders nothing, one-shot services \
+                 run again, volumes do not get the image's files, and names resolve to pods. Install containerd there, and import again"
                     .into(),
             );
         }
@@ -244,7 +244,7 @@ impl Project<'_> {
             Origin::Volume(key) => Location::DockerVolume(self.model.docker_volume(key)),
             Origin::Directory(source) => {
                 let path = self.model.local(source);
-                let is_copied = may_copy && self.has_current_workers && files::small_directory(&path).is_some();
+                let is_copied = may_copy && self.has_containerd && files::small_directory(&path).is_some();
                 Location::Directory { written: source.clone(), path, is_copied }
             }
             Origin::Anonymous { service, target } => {
@@ -331,7 +331,7 @@ fn translate_with(
         kinds: BTreeMap::new(),
         awaited: awaited.map(|(name, _)| name.into()).collect(),
         has_several_networks: BTreeSet::from_iter(services.values().flat_map(network::networks_of)).len() > 1,
-        has_current_workers: cluster.all_workers_have(&Feature::ImageContents.capability()),
+        has_containerd: cluster.all_workers_have(&Feature::ImageContents.capability()),
     };
     let mut translated = Vec::new();
     for (name, definition) in

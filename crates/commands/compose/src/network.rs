@@ -62,7 +62,7 @@ fn service(name: &str, selector: &Value, ports: &[Value]) -> Value {
 /// A name with a stable address, at which every port is reachable.
 fn host_name(project: &Project, name: &str, selector: &Value, ports: &[Value]) -> Value {
     let mut service = service(name, selector, ports);
-    if !project.has_current_workers {
+    if !project.has_containerd {
         Service::edit(&mut service).spec().cluster_ip().set("None");
         return service;
     }

@@ -165,7 +165,7 @@ pub(crate) fn workload(
     parts: &mut Parts,
 ) -> Result<(WorkloadKind, Value)> {
     let dependencies = dependencies(project, definition, fields, parts)?;
-    if !dependencies.is_empty() && project.has_current_workers {
+    if !dependencies.is_empty() && project.has_containerd {
         PodTemplateSpec::edit(&mut template).metadata().labels().insert(DEPENDS_ON, "true");
         PodTemplateSpec::edit(&mut template)
             .metadata()
@@ -194,10 +194,10 @@ pub(crate) fn workload(
         let term = json!({"labelSelector": selector, "topologyKey": super::placement::HOSTNAME});
         PodTemplateSpec::edit(&mut template).spec().affinity().pod_anti_affinity().required().set(vec![term]);
     }
-    // Older masters complete a Job whose server is stopped, so only an explicit policy gives a Job there.
+    // Without containerd, a one-shot service runs again anyway, so only an explicit policy gives a Job there.
     let is_server = is_global
         || !definition.items("ports").is_empty()
-        || (!project.has_current_workers && definition.text("restart") != "no");
+        || (!project.has_containerd && definition.text("restart") != "no");
     if project.awaited.contains(&parts.service) || (restart != Restart::Always && !is_server) {
         return Ok((WorkloadKind::Job, job(template, restart, replicas, parts)));
     }

@@ -78,13 +78,16 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
     let Mounts { mut volumes, mounts, filled, images, .. } = Mounts::of(project, fields, parts)?;
     let mut annotations = annotations(project, fields, parts)?;
     if let Some(user) = fields.text("user").and_then(|user| set_user(&mut container, user)) {
-        ensure!(project.has_current_workers, "user: {user:?} is a name; use the numeric ID, or upgrade the workers");
+        ensure!(
+            project.has_containerd,
+            "user: {user:?} is a name; use the numeric ID, or install containerd on every worker"
+        );
         annotations.insert(USER.into(), user.into());
     }
     if !images.is_empty() {
         annotations.insert(FILL_FROM.into(), Value::from(images).to_string().into());
     }
-    if project.has_current_workers {
+    if project.has_containerd {
         volumes.push(json!({"name": IMAGE_VOLUME, "emptyDir": {}}));
         annotations.insert(DECLARED_VOLUMES.into(), IMAGE_VOLUME.into());
         if !filled.is_empty() {

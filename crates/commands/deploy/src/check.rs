@@ -14,7 +14,6 @@ use protos::observe::observe_client::ObserveClient;
 use protos::observe::try_pod_response::Image;
 use protos::observe::{Placement, PlanRequest, TryPodRequest, TryPodResponse};
 use std::collections::BTreeSet;
-use tonic::Code;
 
 /// A routed port that is also published has two names, so that each Service can follow its own.
 const OWN_WARNING: &str = "spec.template.spec.containers[0].ports[";
@@ -55,16 +54,12 @@ pub(crate) fn pod_of(workload: &Value) -> Value {
     pod
 }
 
-/// `None` if the masters do not have the RPC.
-pub(crate) async fn try_pod(project: &Project, live: Live<'_>, trial: Trial<'_>) -> Result<Option<TryPodResponse>> {
+pub(crate) async fn try_pod(project: &Project, live: Live<'_>, trial: Trial<'_>) -> Result<TryPodResponse> {
     let (pod, node) = (trial.pod.to_string().into(), trial.node.into());
     let request = TryPodRequest { namespace: namespace(live).into(), pod, node, skip_image: trial.skips_image };
-    match project.cluster.grpc().call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await
-    {
-        Ok(response) => Ok(Some(response)),
-        Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => Ok(None),
-        Err(error) => Err(anyhow!("its pod would be rejected: {error}")),
-    }
+    let client = project.cluster.grpc();
+    let response = client.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await;
+    response.map_err(|error| anyhow!("its pod would be rejected: {error}"))
 }
 
 /// The text of a header such as `299 - "text"`.
@@ -194,20 +189,19 @@ impl Checker<'_> {
     }
 
     /// Returns whether the masters can check it.
-    async fn pod(&mut self, write: &Write, node: Option<&str>) -> bool {
+    async fn pod(&mut self, write: &Write, node: Option<&str>) {
         let pod = pod_of(&self.body(write));
         let trial = Trial { pod: &pod, node: node.unwrap_or_default(), skips_image: node.is_none() };
         match try_pod(self.project, self.live, trial).await {
-            Ok(Some(TryPodResponse { image: Some(Image::Failure(why)), node, .. })) => {
+            Ok(TryPodResponse { image: Some(Image::Failure(why)), node, .. }) => {
                 self.fail(
                     &write.object,
                     format!("the node {node} cannot pull {}: {why}", object::image(&write.object)),
                 );
             }
-            Ok(response) => return response.is_some(),
+            Ok(_) => {}
             Err(error) => self.fail(&write.object, error),
         }
-        true
     }
 
     /// A tag can name an image whose layers are lost, as after a restore.
@@ -259,13 +253,7 @@ pub(crate) async fn plan(
     }
     checker.layers(&workloads, unpushed).await?;
     for write in &workloads {
-        if !checker.pod(write, None).await {
-            checker
-                .findings
-                .warnings
-                .push("the masters are older than this command, so the pods are not checked".into());
-            return Ok(checker.findings);
-        }
+        checker.pod(write, None).await;
     }
     // In a cluster without workers, the pods wait for the first one.
     let has_no_node = live.cluster.knows("Node", "") && live.cluster.all("Node", "").next().is_none();

@@ -253,7 +253,7 @@ async fn prepare(
         let capability = objects::features::Feature::FileImages.capability();
         ensure!(
             live.cluster.all_workers_have(&capability),
-            "{written} does not fit into a Secret, which needs current workers with containerd; upgrade them"
+            "{written} does not fit into a Secret, so every worker needs containerd"
         );
         images.add_directory(written, path).await?;
     };

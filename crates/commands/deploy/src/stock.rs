@@ -87,14 +87,12 @@ impl Resolver<'_> {
         let node = self.live.pods(&name).map(|pod| Pod::of(pod).spec().node_name()).find(|node| !node.is_empty());
         let trial = Trial { pod: &pod, node: node.unwrap_or_default(), skips_image: false };
         Ok(match check::try_pod(self.project, self.live, trial).await? {
-            Some(TryPodResponse { image: Some(Image::Pulled(pulled)), .. }) => {
-                Ok(of_pull(&stock.name, &pulled, earlier)?)
-            }
-            Some(TryPodResponse { image: Some(Image::Failure(why)), node, .. }) if !node.is_empty() => {
+            TryPodResponse { image: Some(Image::Pulled(pulled)), .. } => Ok(of_pull(&stock.name, &pulled, earlier)?),
+            TryPodResponse { image: Some(Image::Failure(why)), node, .. } if !node.is_empty() => {
                 bail!("the node {node} cannot pull it: {why}")
             }
-            Some(TryPodResponse { image: Some(Image::Failure(why)), .. }) => bail!("{why}"),
-            Some(TryPodResponse { image: Some(Image::BuiltIn(name)), .. }) => {
+            TryPodResponse { image: Some(Image::Failure(why)), .. } => bail!("{why}"),
+            TryPodResponse { image: Some(Image::BuiltIn(name)), .. } => {
                 let is_own =
                     name.parse::<oci::Image>().is_ok_and(|image| image.repository.namespace == self.project.namespace);
                 match self.built_in(&stock.name, &name).await {
@@ -103,9 +101,9 @@ impl Resolver<'_> {
                     result => Ok(result?),
                 }
             }
-            Some(TryPodResponse { image: Some(Image::Unchecked(why)), .. }) => Err(why),
+            TryPodResponse { image: Some(Image::Unchecked(why)), .. } => Err(why),
             _ if objects::images::is_built_in(&stock.name) => Ok(self.built_in(&stock.name, &stock.name).await?),
-            _ => Err("the masters are older than this command".into()),
+            _ => Err("the master reported no result for the image".into()),
         })
     }
 

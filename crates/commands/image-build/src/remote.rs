@@ -147,7 +147,7 @@ impl Remote {
     pub async fn require_registry(&self) -> Result<()> {
         ensure!(
             self.ask(Method::GET, "/v2/").await?.is_some(),
-            "the cluster has no image registry; upgrade it to 0.5.0"
+            "this server has no image registry; check that the kubeconfig names a Balsa cluster"
         );
         Ok(())
     }

@@ -187,9 +187,8 @@ async fn ask_leader(server: &str, own: &Credential, ca: &str) -> Result<pb::Stat
     if leads { Ok(told) } else { bail!("leadership is changing") }
 }
 
-/// An older build tells its name, and no id.
 fn is_from(told: &pb::StatusResponse, member: &pb::Member) -> bool {
-    told.answered_by == member.name && [0, member.id].contains(&told.answered_by_id)
+    told.answered_by == member.name && told.answered_by_id == member.id
 }
 
 /// The voters whose logs do not reach `index`, where those that do are no majority without `name`.

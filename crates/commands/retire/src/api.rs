@@ -131,12 +131,7 @@ impl Api {
         let request =
             PlanMoveRequest { namespace: claim.namespace.clone(), claim: claim.name.clone(), to: to.into(), lost };
         connection::call_within(&self.access, REQUEST_MAX, async |channel| {
-            ObserveClient::new(channel).plan_move(request.clone()).await.map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => {
-                    tonic::Status::failed_precondition("this needs version 0.6; upgrade all masters")
-                }
-                _ => status,
-            })
+            ObserveClient::new(channel).plan_move(request.clone()).await
         })
     }
 }

@@ -28,19 +28,13 @@ pub(crate) struct Callers {
     known: Mutex<Option<Known>>,
 }
 
-/// `None` from a master that is too old to report revocations.
-async fn ask(mut local: Local, known: Option<Known>) -> Result<Option<Known>> {
+async fn ask(mut local: Local, known: Option<Known>) -> Result<Known> {
     local.masters.extend(known.into_iter().flat_map(|known| known.masters));
     let client = cli_support::connection::cluster(&local.access()?);
     let call =
         client.call(async |channel| CertificateAuthorityClient::new(channel).revocations(RevocationsRequest {}).await);
-    match tokio::time::timeout(QUERY_MAX, call).await? {
-        Ok(response) => {
-            Ok(Some(Known { generations: response.generations.into_iter().collect(), masters: response.api_addresses }))
-        }
-        Err(client::Error::Refused(status)) if status.code() == tonic::Code::Unimplemented => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    let response = tokio::time::timeout(QUERY_MAX, call).await??;
+    Ok(Known { generations: response.generations.into_iter().collect(), masters: response.api_addresses })
 }
 
 impl Callers {
@@ -52,9 +46,8 @@ impl Callers {
 
     async fn refresh(&self, local: &Local) -> Result<()> {
         let before = self.known.lock().await.clone();
-        let (response, mut known) = (ask(local.clone(), before).await?, self.known.lock().await);
-        // Under an older master, only the approval keeps a revoked administrator from installing.
-        let fresh = response.unwrap_or_else(|| known.clone().unwrap_or_default());
+        let fresh = ask(local.clone(), before).await?;
+        let mut known = self.known.lock().await;
         if known.replace(fresh.clone()).as_ref() != Some(&fresh) {
             let (state, text) = (self.state.clone(), serde_json::to_string(&fresh)?);
             tokio::task::spawn_blocking(move || state.write(FILE, &text)).await??;

@@ -126,12 +126,6 @@ pub enum OpenError {
     #[error("cannot open the Raft storage in {path}")]
     Io { path: String, source: io::Error },
     #[error(
-        "the Raft storage in {path} was written by an earlier build with a different layout. Upgrade one master at a \
-         time, while the other masters have quorum: empty this master's data directory and join again with a token \
-         (`balsa token`)"
-    )]
-    Earlier { path: String },
-    #[error(
         "the Raft storage in {path} has lost its most recent writes: it was synced up to {synced}, but ends at \
          {found}. This master must not vote again; {REMEDY}"
     )]
@@ -323,7 +317,6 @@ impl RocksDisk {
         let families = [(DEFAULT_COLUMN_FAMILY_NAME, entries_options()), (SINGLES, singles_options())];
         let log = DB::open_cf_with_opts(&log_options(), path, families).map_err(|source| unopened(path, source))?;
         let log = Arc::new(log);
-        take_over(&log).map_err(failed)?;
         lay_out_files(&log, singles_of(&log).map_err(failed)?).map_err(|source| unopened(path, source))?;
         manifest::check(&path.join(ROWS))?;
         let rows = DB::open(&common_options(), path.join(ROWS)).map_err(|source| unopened(path, source))?;
@@ -373,7 +366,7 @@ impl RocksDisk {
     fn open_log_read_only(path: &Path) -> Result<DB, OpenError> {
         processor()?;
         manifest::check(path)?;
-        // That of what there is one of is missing when a first start was cut short, or an earlier build wrote this.
+        // That of what there is one of is missing when a first start was cut short.
         let families = DB::list_cf(&log_options(), path).map_err(|source| unopened(path, source))?;
         let log = DB::open_cf_for_read_only(&log_options(), path, families, false);
         let log = log.map_err(|source| unopened(path, source))?;
@@ -429,19 +422,6 @@ fn entries(log: &DB) -> Part<'_> {
     Part { from: b"", to: SINGLES_START, db: log, family: None }
 }
 
-/// Earlier builds had one family for all of the log.
-fn take_over(log: &DB) -> io::Result<()> {
-    let (singles, mut writes) = (singles_of(log)?, WriteBatch::default());
-    for pair in entries(log).pairs(SINGLES_START, ROWS_START) {
-        let (key, value) = pair?;
-        writes.put_cf(singles, &key, value);
-        writes.delete(key);
-    }
-    let mut options = WriteOptions::default();
-    options.set_sync(true);
-    if writes.is_empty() { Ok(()) } else { log.write_opt(writes, &options).map_err(failed) }
-}
-
 /// There in every log that was opened to write to it.
 fn singles_of(log: &DB) -> io::Result<&ColumnFamily> {
     log.cf_handle(SINGLES).ok_or_else(read_only)
@@ -463,11 +443,7 @@ fn is_sound(log: &DB, folder: &Path) -> Result<(), OpenError> {
     if found < synced {
         return Err(OpenError::LostTail { path, synced, found });
     }
-    match entries(log).last(ROWS_START, &[0xFF]) {
-        Ok(None) => Ok(()),
-        Ok(Some(_)) => Err(OpenError::Earlier { path }),
-        Err(source) => Err(OpenError::Io { path, source }),
-    }
+    Ok(())
 }
 
 fn read_only() -> io::Error {

@@ -115,7 +115,7 @@ fn a_crash_before_a_table_s_old_name_is_gone_does_no_harm() {
 }
 
 #[test]
-fn who_looks_changes_nothing_and_an_earlier_build_s_rows_are_refused() {
+fn who_looks_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     drop(DB::open(&log_options(), dir.path()).unwrap());
     assert!(matches!(RocksDisk::open_read_only(dir.path()), Err(OpenError::Io { .. })));
@@ -124,28 +124,6 @@ fn who_looks_changes_nothing_and_an_earlier_build_s_rows_are_refused() {
     let disk = RocksDisk::open_read_only(dir.path()).unwrap();
     assert!(disk.write(put("La", "1"), true).is_err());
     assert!(disk.write_rows(Origin::Checkpoint, &mut rows(&[("Oa", None)])).is_err());
-    drop(disk);
-    DB::open_cf(&log_options(), dir.path(), [SINGLES]).unwrap().put("Oa", "1").unwrap();
-    assert!(matches!(RocksDisk::open(dir.path()), Err(OpenError::Earlier { .. })));
-}
-
-#[test]
-fn a_log_of_one_family_is_taken_over() {
-    let dir = tempfile::tempdir().unwrap();
-    {
-        let log = DB::open(&log_options(), dir.path()).unwrap();
-        for (key, value) in [("La", "1"), ("Mpurged", "2"), ("Mvote", "3")] {
-            log.put(key, value).unwrap();
-        }
-    }
-    for _ in 0..2 {
-        let disk = RocksDisk::open(dir.path()).unwrap();
-        let there = disk.scan(b"", b"N", 9).unwrap();
-        assert_eq!(there.iter().map(|(_, value)| &value[..]).collect::<Vec<_>>(), [b"1", b"2", b"3"]);
-        assert_eq!(disk.get(b"Mvote").unwrap().unwrap(), "3");
-        assert!(entries(&disk.log).last(SINGLES_START, &[0xFF]).unwrap().is_none());
-    }
-    assert_eq!(RocksDisk::open_read_only(dir.path()).unwrap().get(b"Mpurged").unwrap().unwrap(), "2");
 }
 
 /// The keys of all entries there are.

@@ -133,9 +133,6 @@ pub struct TonicTransport {
     /// Where connections are served: those of `Lane::Client`, and those of the others.
     api: Handle,
     consensus: Handle,
-    /// Peers of a version without `AppendStream`, by address: until a call to one fails, as when it is replaced
-    /// by a newer one.
-    older: Mutex<BTreeSet<String>>,
 }
 
 /// Of the TCP connection, and of the TLS handshake over it: a peer may die in the midst.
@@ -184,7 +181,6 @@ impl TonicTransport {
             channels: Mutex::default(),
             api: Handle::current(),
             consensus,
-            older: Mutex::default(),
         }
     }
 
@@ -228,7 +224,6 @@ impl TonicTransport {
 impl Transport for TonicTransport {
     fn keep_only(&self, addrs: &BTreeSet<String>) {
         self.channels.lock().retain(|(addr, _), _| addrs.contains(addr));
-        self.older.lock().retain(|addr| addrs.contains(addr));
     }
 
     async fn call(
@@ -272,12 +267,7 @@ impl Transport for TonicTransport {
                 }
                 PeerRequest::ReadIndex(request) => PeerReply::ReadIndex(client.read_index(request).await?.into_inner()),
                 PeerRequest::Beats(request) => PeerReply::Beats(client.beats(request).await?.into_inner()),
-                PeerRequest::Greet(request) => PeerReply::Greet(match client.greet(request).await {
-                    Ok(response) => response.into_inner(),
-                    // A peer of a version without this call has the connection all the same.
-                    Err(status) if status.code() == tonic::Code::Unimplemented => pb::GreetResponse::default(),
-                    Err(status) => return Err(status),
-                }),
+                PeerRequest::Greet(request) => PeerReply::Greet(client.greet(request).await?.into_inner()),
             })
         };
         let reply = match progress.within(timeout, call).await {
@@ -297,19 +287,10 @@ impl Transport for TonicTransport {
         addr: &'a str,
         requests: Receiver<pb::AppendRequest>,
     ) -> BoxStream<'a, Result<pb::AppendResponse, TransportError>> {
-        if self.older.lock().contains(addr) {
-            let forget = move |_: &TransportError| _ = self.older.lock().remove(addr);
-            return one_by_one(self, addr, requests).inspect_err(forget).boxed();
-        }
         type Answers<'a> = BoxStream<'a, Result<pb::AppendResponse, TransportError>>;
         let opened: BoxFuture<'a, Result<Answers<'a>, TransportError>> = Box::pin(async move {
             let mut client = self.client(addr, Lane::Replication)?;
-            let answers = client.append_stream(requests).await.map_err(|status| {
-                if status.code() == tonic::Code::Unimplemented {
-                    self.older.lock().insert(addr.to_string());
-                }
-                self.failed(&status)
-            })?;
+            let answers = client.append_stream(requests).await.map_err(|status| self.failed(&status))?;
             Ok(answers.into_inner().map_err(|status| self.failed(&status)).boxed())
         });
         stream::once(opened).try_flatten().boxed()

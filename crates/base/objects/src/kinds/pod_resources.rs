@@ -150,7 +150,7 @@ pub fn validate_resize(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
     let is_unreported = |status: &Value| !status.at("state.running").is_null() && status.at("resources").is_null();
     if old.items("status.containerStatuses").iter().any(is_unreported) {
-        let why = "Pod running on node without support for resize; it needs a current worker with containerd";
+        let why = "Pod running on node without support for resize; it needs a worker with containerd";
         return errors.forbidden("spec", why);
     }
     let class = qos_class(old.at("spec"));

@@ -167,7 +167,7 @@ impl Checker<'_> {
             for peers in policy.items(rules).iter().map(|rule| rule.items(field)) {
                 let admits_proxy = peers.contains(&compose::peers::proxy_peer());
                 if admits_proxy && !self.future.all_workers_have(netplan::PROXY_PEER_CAPABILITY) {
-                    notes.push("it cannot admit the ingress proxies of older workers; upgrade them".into());
+                    notes.push("it cannot admit the ingress proxy of a worker without a pod network".into());
                 }
                 for peer in peers {
                     let replaced = if admits_proxy { self.report.controller_pods.as_slice() } else { &[] };

@@ -289,9 +289,7 @@ pub(crate) fn read(dir: &DataDir, folder: &str, key_file: &KeyFile) -> Result<Re
     let disk = RocksDisk::open_read_only(&path).map_err(|error| match error {
         OpenError::Rocks { .. } | OpenError::Damaged { .. } | OpenError::LostTail { .. } => lost(error.into()),
         OpenError::Io { ref source, .. } if source.kind() == std::io::ErrorKind::InvalidData => lost(error.into()),
-        OpenError::Processor | OpenError::Full { .. } | OpenError::Io { .. } | OpenError::Earlier { .. } => {
-            error.into()
-        }
+        OpenError::Processor | OpenError::Full { .. } | OpenError::Io { .. } => error.into(),
     })?;
     let reading = |error: std::io::Error| {
         let is_damaged = error.kind() == std::io::ErrorKind::InvalidData;
@@ -437,12 +435,8 @@ fn ask(
                 not_needed(dir)
             ),
             // Its disk was lost, and it joins anew: the vote that its address had is gone. One that knows a leader tells of a
-            // quorum all the same. An older build tells no id.
-            Ok(status)
-                if is_same_epoch(&status)
-                    && status.leader.is_empty()
-                    && ![0, m.id].contains(&status.answered_by_id) =>
-            {
+            // quorum all the same.
+            Ok(status) if is_same_epoch(&status) && status.leader.is_empty() && status.answered_by_id != m.id => {
                 let id = status.answered_by_id;
                 Answer::Strange(format!(
                     "a different master (ID {id:x}), which started with an empty disk, now uses this address"

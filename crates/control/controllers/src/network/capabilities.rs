@@ -58,8 +58,7 @@ fn unsupported(record: &Record, node: &Summary, view: &View) -> Vec<String> {
         messages.push(format!("The pod cannot start: {}", withheld.join("; ")));
     }
     if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(pod).is_some() {
-        messages
-            .push(format!("The worker on node {name} cannot fence pods: that needs a current worker with containerd"));
+        messages.push(format!("The worker on node {name} cannot fence pods: that needs a worker with containerd"));
     }
     messages
 }
@@ -76,7 +75,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let mut policies = view.list(registry::NETWORK_POLICY, &key.namespace, None);
         if let Some(policy) = policies.find(|policy| selects(policy, pod)) {
             let message = format!(
-                "NetworkPolicy {} is not enforced on node {name}: that needs a current worker with the containerd runtime \
+                "NetworkPolicy {} is not enforced on node {name}: that needs a worker with the containerd runtime \
                  and the kernel module br_netfilter",
                 policy.key.name
             );

@@ -37,7 +37,7 @@ fn reader(claim: &Claim, view: &View) -> Result<String, &'static str> {
         return if is_usable(&node, view) {
             Ok(node)
         } else {
-            Err("the volume's node is not Ready, or its worker is too old")
+            Err("the volume's node is not Ready, or its worker lacks containerd")
         };
     }
     let running = users(&claim.key, view).filter(|pod| pod.header.phase.as_deref() == Some("Running"));
