@@ -14,8 +14,7 @@ use protos::objects as pb;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use testkit::faults;
+use testkit::{eventually, faults};
 use tonic::Code;
 
 const NAMESPACE: &str = "access";
@@ -121,7 +120,7 @@ fn target(served: &Served) -> &'static str {
 }
 
 /// Makes what the routes are about; a pod of the other worker runs.
-fn prepare(cluster: &Cluster, wire: &Wire, admin: Option<&Credential>) {
+fn prepare(wire: &Wire, admin: Option<&Credential>) {
     let create = |path: &str, object: &Value| {
         let answer = wire.rest(RestCall::new(admin, "POST", path).json(&object.to_string())).got();
         assert!([201, 409].contains(&answer.code), "{path}: {}", answer.json());
@@ -143,7 +142,7 @@ fn prepare(cluster: &Cluster, wire: &Wire, admin: Option<&Credential>) {
         }
         create(&collection(&served), &object);
     }
-    cluster.wait("the pod on the other worker", Duration::from_secs(60), || {
+    eventually("the pod on the other worker", || {
         let pod = wire.rest(RestCall::get(admin, &format!("/api/v1/namespaces/{NAMESPACE}/pods/x"))).got().json();
         pod["status"]["containerStatuses"][0]["state"].get("running").is_some()
     });
@@ -478,7 +477,7 @@ fn every_route_and_rpc_answers_each_certificate_as_written() {
     let mut table = Table { text: INTRO.into(), callers: callers(&wire) };
     let admin = table.callers.iter().find(|(name, _)| *name == "admin").unwrap().1.clone();
     let admin = admin.as_ref();
-    prepare(&cluster, &wire, admin);
+    prepare(&wire, admin);
     let before = everything(&wire, admin);
 
     table.title("REST");
@@ -534,17 +533,16 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
     let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{}", wire.api)).unwrap();
     let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();
     let (up, receiver) = tokio::sync::mpsc::channel(16);
+    // A worker of version 0.6.0 sends no feature level, so the masters read its version here.
+    let status = json!({"nodeInfo": {"kubeletVersion": "v1.36.0+balsa-0.6.0"}});
     let hello = dp::Hello {
-        proxy_ports: Vec::new(),
         session: 1,
-        capabilities: Vec::new(),
-        links: Vec::new(),
+        capabilities: ["feed", "tokens", "shared-objects", "volume-jobs"].map(String::from).into(),
+        feed: Some(dp::FeedDigests::default()),
         boot_id: "a-test".into(),
-        node: json!({"metadata": {"name": node}, "status": {}}).to_string().into(),
+        node: json!({"metadata": {"name": node}, "status": status}).to_string().into(),
         epoch,
-        trust_step: 0,
-        feed: None,
-        tunnel: None,
+        ..Default::default()
     };
     up.send(dp::FromWorker { message: Some(from_worker::Message::Hello(hello)) }).await.unwrap();
     let mut client = dp::dispatch_client::DispatchClient::new(channel);
@@ -561,7 +559,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
     let wire = Wire::new(&cluster, &cluster.leader());
     let admin = wire.authority.issue(Role::Admin, "admin", &[]).unwrap();
     let admin = Some(&admin);
-    prepare(&cluster, &wire, admin);
+    prepare(&wire, admin);
     let pod = || wire.rest(RestCall::get(admin, &format!("/api/v1/namespaces/{NAMESPACE}/pods/x"))).got().json();
     let before = pod();
 
@@ -578,13 +576,12 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
         let assigned = loop {
             match down.message().await.unwrap().unwrap().message.unwrap() {
                 to_worker::Message::Assignments(assignments) => break assignments,
-                to_worker::Message::Ack(_) | to_worker::Message::OpenStream(_) | to_worker::Message::Peers(_) => {}
-                unasked => {
-                    panic!("a worker of feature level 1 was sent {unasked:?}")
-                }
+                to_worker::Message::Feed(_) | to_worker::Message::Ack(_) | to_worker::Message::OpenStream(_) => {}
+                unexpected => panic!("the worker received {unexpected:?} before its assignments"),
             }
         };
-        assert!(assigned.complete && assigned.changed.is_empty(), "{assigned:?}");
+        assert!(assigned.complete && !assigned.more, "{assigned:?}");
+        assert!(assigned.changed.is_empty() && assigned.objects.is_empty(), "{assigned:?}");
         let uid = before["metadata"]["uid"].as_str().unwrap().to_string();
         let report = dp::PodStatus {
             namespace: NAMESPACE.into(),
@@ -622,7 +619,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
         let own = all.iter().filter(|event| event["message"] == "said by worker-9");
         own.map(|event| event["reason"].as_str().unwrap().to_string()).collect::<Vec<_>>()
     };
-    cluster.wait("the event about itself", Duration::from_secs(60), || !said().is_empty());
+    eventually("the event about itself", || !said().is_empty());
     assert_eq!(said(), ["About-worker-9"]);
     let after = pod();
     assert_eq!(
