@@ -31,13 +31,7 @@ fn a_project_moves_in_with_its_data() {
     let Some(cluster) = crate::workloads::cluster("a_project_moves_in_with_its_data", 1, 2) else { return };
     moving_in::a_shop_keeps_its_rows(&cluster);
     moving_in::no_pod_starts_after_an_interrupted_copy(&cluster);
-}
-
-#[test]
-fn a_level_4_import_is_continued() {
-    let Some(old) = older_binary("a_level_4_import_is_continued", 4) else { return };
-    let Some(cluster) = crate::workloads::cluster("a_level_4_import_is_continued", 1, 2) else { return };
-    moving_in::a_project_of_level_4_keeps_its_data(&cluster, &old);
+    moving_in::a_project_of_level_4_keeps_its_data(&cluster);
 }
 
 #[test]

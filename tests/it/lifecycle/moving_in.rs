@@ -80,6 +80,15 @@ services:
     volumes: [pages:/link, ./up:/up]
 volumes: {pages: }
 "#;
+const OLDER: &str = r#"
+name: older
+services:
+  db:
+    image: registry.local/busybox:1
+    command: sh -c 'trap "sleep 3; echo stop >> /a/log; exit" TERM; echo start | tee -a /a/log /b/log /c/log >/dev/null; cat /?/log /conf/x | xargs; sleep 9999 & wait'
+    volumes: [db_data:/a, ./more/data/:/b, /c, ./conf:/conf]
+volumes: {db_data: }
+"#;
 
 /// `argument` is `$0`.
 fn sh(directory: &Path, script: &str, argument: &str) -> String {
@@ -188,21 +197,10 @@ pub(super) fn no_pod_starts_after_an_interrupted_copy(cluster: &Cluster) {
     cluster.eventually_prints("logs reader", "file");
 }
 
-pub(super) fn a_project_of_level_4_keeps_its_data(cluster: &Cluster, old: &Path) {
-    let file = r#"
-name: older
-services:
-  db:
-    image: registry.local/busybox:1
-    command: sh -c 'trap "sleep 3; echo stop >> /a/log; exit" TERM; echo start | tee -a /a/log /b/log /c/log >/dev/null; cat /?/log /conf/x | xargs; sleep 9999 & wait'
-    volumes: [db_data:/a, ./more/data/:/b, /c, ./conf:/conf]
-volumes: {db_data: }
-"#;
-    let (project, kubeconfig) = (tempfile::tempdir().unwrap(), cluster.dir.join("kubeconfig"));
-    let first = format!(
-        "echo \"$0\" > compose.yaml; mkdir conf; echo x > conf/x; {old:?} import . --apply --kubeconfig {kubeconfig:?}"
-    );
-    sh(project.path(), &first, file);
+pub(super) fn a_project_of_level_4_keeps_its_data(cluster: &Cluster) {
+    let project = tempfile::tempdir().unwrap();
+    sh(project.path(), "echo \"$0\" > compose.yaml; mkdir conf; echo x > conf/x", OLDER);
+    cluster.kubectl(&["create", "-f", "-"], include_str!("level_4_import.yaml"));
     cluster.eventually_prints("logs -n older deployment/db", "start start start x");
     cluster.ok(&["import", project.path().to_str().unwrap(), "--apply"]);
     cluster.eventually_prints("logs -n older job/db", "start stop start start start start start x");
