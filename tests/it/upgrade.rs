@@ -1,73 +1,150 @@
-//! Upgrades a cluster of feature level 1 to this build under load, one member at a time.
+//! Upgrades a cluster of the previous release to this build, and rolls it back.
 
-use crate::cluster::{Cluster, IMAGE, binary, deployment, wanted};
-use crate::encryption::{PLANTED, balsa, files_with_secret};
+use crate::cluster::{Cluster, binary, wanted};
+use crate::encryption::{balsa, files_with_secret};
+use crate::lifecycle::agents::{self, MEMBERS};
+use crate::lifecycle::{failure, load};
 use crate::monitoring::Running;
-use crate::workloads::PATIENCE;
+use crate::storage::upgrade::RunningJobs;
+use runtime::process_id::ProcessId;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use testkit::eventually;
 
-const MEMBERS: [&str; 5] = ["master-1", "master-2", "master-3", "worker-1", "worker-2"];
+const VARIABLE: &str = "BALSA_PREVIOUS_BINARY";
+const PREVIOUS_LEVEL: u32 = state::FEATURE_LEVEL - 1;
 
-/// The released build of a feature level. If there is none, the test is reported as skipped.
-pub(crate) fn older_binary(test: &str, level: u32) -> Option<PathBuf> {
+/// The build of the previous release. If there is none, the test is reported as skipped.
+pub(crate) fn older_binary(test: &str) -> Option<PathBuf> {
     if !wanted(test) {
         return None;
     }
-    let variable = format!("BALSA_LEVEL_{level}_BINARY");
-    let path = std::env::var_os(&variable);
+    let path = std::env::var_os(VARIABLE);
     if path.is_none() {
-        testkit::skip(test, &format!("needs {variable}, which `cargo xtask test --long` builds and sets"));
+        testkit::skip(test, &format!("needs {VARIABLE}, which `cargo xtask test --long` builds and sets"));
     }
     path.map(PathBuf::from)
 }
 
-fn run_old(old: &Path, cluster: &Cluster, arguments: &[&str]) -> bool {
-    let mut command = Command::new(old);
-    command.args(arguments).arg("--dir").arg(&cluster.dir).stdout(Stdio::null()).status().unwrap().success()
-}
-
-/// The old client creates ConfigMaps until `stop`. Returns the names of those that were acknowledged.
-fn write(old: &Path, cluster: &Cluster, stop: &AtomicBool, writer: usize) -> Vec<String> {
-    let file = cluster.dir.join(format!("write-{writer}.json"));
-    let is_acknowledged = |name: &String| {
-        std::fs::write(&file, json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}).to_string())
-            .unwrap();
-        run_old(old, cluster, &["apply", "-f", file.to_str().unwrap()])
-    };
-    (0..20_000)
-        .take_while(|_| !stop.load(Ordering::Relaxed))
-        .map(|i| format!("w{writer}-{i}"))
-        .filter(is_acknowledged)
-        .collect()
-}
-
-fn containers(cluster: &Cluster) -> Vec<[Value; 3]> {
-    let of = |pod: Value| {
-        ["containerID", "restartCount", "ready"].map(|field| pod["status"]["containerStatuses"][0][field].clone())
-    };
-    cluster.items("pods", "").into_iter().map(of).collect()
-}
-
-fn upgrade(cluster: &Cluster) {
-    for member in MEMBERS {
+/// Restarts these members with this build, and waits for its feature level. They must include all masters.
+pub(crate) fn by_hand(cluster: &Cluster, members: &[&str]) {
+    for member in members {
         cluster.dev(&["kill", member]);
         cluster.dev(&["up"]);
     }
-    cluster.wait("feature level 6", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 6);
-    assert_ne!(files_with_secret(&cluster.dir.join("nodes")), "");
-    for member in MEMBERS {
-        let config = cluster.dir.join(format!("nodes/{member}/config.yaml"));
+    eventually("the new feature level", || assert_eq!(feature_level(cluster), state::FEATURE_LEVEL));
+}
+
+/// The agents and the writing client stay those of the previous release, as they do on real hosts.
+#[test]
+fn a_cluster_upgrades_under_load_and_rolls_back_before_finish() {
+    let Some(old) = older_binary("a_cluster_upgrades_under_load_and_rolls_back_before_finish") else { return };
+    let new = binary();
+    let cluster = &Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
+    let _agents = MEMBERS.map(|member| agents::start(cluster, member, &old, &old));
+    let old_package = agents::package_of(cluster, "old", &old);
+    let new_package = agents::package_of(cluster, "new", &new);
+    let backup = cluster.dir.join("before.backup").display().to_string();
+    load::deploy(cluster);
+    let jobs = RunningJobs::start(cluster);
+    agents::wait_until_ready(cluster, &new_package);
+
+    load::run_during(cluster, &old, || {
+        for (package, program) in [(&new_package, &new), (&old_package, &old), (&new_package, &new)] {
+            jobs.wait_for_progress();
+            eprint!("{}", cluster.ok(&["upgrade", package, "--observe", "3", "--backup", &backup]));
+            for member in MEMBERS {
+                assert_runs(cluster, member, program);
+            }
+            assert_eq!(feature_level(cluster), PREVIOUS_LEVEL);
+        }
+        cluster.ok(&["upgrade", "finish"]);
+        assert_eq!(feature_level(cluster), state::FEATURE_LEVEL);
+        jobs.complete();
+    });
+    restore(cluster, &backup);
+}
+
+#[test]
+fn a_failed_worker_is_rolled_back_and_upgraded_later() {
+    let Some(old) = older_binary("a_failed_worker_is_rolled_back_and_upgraded_later") else { return };
+    let members = ["master-1", "worker-1"];
+    let cluster = &Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
+    for member in members {
+        set_encryption(cluster, member, json!({"enabled": false}));
+        cluster.dev(&["kill", member]);
+        testkit::output(&mut testkit::balsa(&old, &cluster.dir, &["dev", "up"]), "").unwrap();
+    }
+    let _agents = members.map(|member| agents::start(cluster, member, &binary(), &old));
+    let backup = cluster.dir.join("before.backup").display().to_string();
+    load::deploy(cluster);
+    let before = load::containers(cluster);
+
+    a_worker_is_rolled_back_and_resolves_new_names(cluster, &old, &backup);
+    assert_eq!(load::containers(cluster), before);
+
+    let good = agents::package_of(cluster, "good", &binary());
+    cluster.ok(&["upgrade", &good, "--observe", "3", "--backup", &backup]);
+    cluster.ok(&["upgrade", "finish"]);
+    assert_eq!(feature_level(cluster), state::FEATURE_LEVEL);
+    stored_data_is_encrypted_afterward(cluster, &members);
+    assert_eq!(load::containers(cluster), before);
+}
+
+/// The new worker starts an edge process and then dies. The old worker must get its ports back.
+fn a_worker_is_rolled_back_and_resolves_new_names(cluster: &Cluster, old: &Path, backup: &str) {
+    let new = binary().display().to_string();
+    let script =
+        format!("{new} \"$@\" || exit\n[ \"$3\" != worker-1 ] || (sleep 8; {new} dev kill $3 $4 $5) >/dev/null 2>&1 &");
+    let late = agents::package(cluster, "late", &script);
+    agents::wait_until_ready(cluster, &late);
+    let error = failure(cluster, &["upgrade", &late, "--observe", "12", "--timeout", "20", "--backup", backup]);
+    assert!(error.contains("worker-1") && error.contains("It is rolled back and healthy"), "{error}");
+    assert_runs(cluster, "worker-1", old);
+
+    let spec = json!({"selector": {"app": "steady"}, "ports": [{"port": 80, "targetPort": 8080}]});
+    cluster.put("Service", "later", json!({"spec": spec}));
+    eventually("a response from the new Service", || {
+        cluster.ok(&["exec", "caller", "--", "timeout", "3", "wget", "-qO-", "http://later"]);
+    });
+}
+
+/// Each member starts as one that never had encryption: with plain data, no key and no `encryption` section.
+fn stored_data_is_encrypted_afterward(cluster: &Cluster, members: &[&str]) {
+    let nodes = cluster.dir.join("nodes");
+    assert_ne!(files_with_secret(&nodes), "");
+    for member in members {
+        set_encryption(cluster, member, Value::Null);
+        std::fs::remove_file(nodes.join(member).join("data/encryption.key")).unwrap();
+        let config = nodes.join(member).join("config.yaml");
         balsa(&["encryption", "enable", "--config", config.to_str().unwrap()]).unwrap();
         cluster.dev(&["kill", member]);
         cluster.dev(&["up"]);
     }
-    assert_eq!(files_with_secret(&cluster.dir.join("nodes")), "");
+    assert_eq!(files_with_secret(&nodes), "");
 }
 
-pub(crate) fn restore(cluster: &Cluster, backup: &str) {
+/// Null removes the section from the member's configuration.
+fn set_encryption(cluster: &Cluster, member: &str, section: Value) {
+    let path = cluster.dir.join(format!("nodes/{member}/config.yaml"));
+    let mut config: Value = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+    objects::patch::merge_patch(&mut config, &json!({"encryption": section})).unwrap();
+    std::fs::write(path, config.to_string()).unwrap();
+}
+
+fn feature_level(cluster: &Cluster) -> Value {
+    cluster.json(&["status"])["featureLevel"].take()
+}
+
+fn assert_runs(cluster: &Cluster, member: &str, program: &Path) {
+    let process = ProcessId::read(&cluster.dir.join(format!("nodes/{member}/pid"))).unwrap();
+    let running = std::fs::read_link(format!("/proc/{}/exe", process.pid)).unwrap();
+    assert_eq!(running, program.canonicalize().unwrap(), "the program of {member}");
+}
+
+/// Restores the backup with this build, and looks for the objects of `load::deploy`.
+fn restore(cluster: &Cluster, backup: &str) {
     let ports = [(); 2]
         .map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
         .map(|one| one.local_addr().unwrap().port());
@@ -79,40 +156,9 @@ pub(crate) fn restore(cluster: &Cluster, backup: &str) {
     let _master =
         Running(Command::new(binary()).arg("master").arg("--config").arg(&file).stderr(Stdio::null()).spawn().unwrap());
     let kubeconfig = data.join("admin.kubeconfig");
-    cluster.wait("the restored master", PATIENCE, || {
+    eventually("the restored master", || {
         [["secret", "planted"], ["deployment", "steady"]]
             .iter()
             .all(|[kind, name]| balsa(&["get", kind, name, "--kubeconfig", kubeconfig.to_str().unwrap()]).is_ok())
     });
-}
-
-#[test]
-fn a_level_1_cluster_upgrades_under_load() {
-    let Some(old) = older_binary("a_level_1_cluster_upgrades_under_load", 1) else { return };
-    let old = old.as_path();
-    let cluster = Cluster::up_by(old, &["--masters", "3", "--workers", "2"]);
-    assert!(cluster.apply(&deployment("steady", 4, "")));
-    cluster.put("Secret", "planted", json!({"stringData": {"value": PLANTED}}));
-    cluster.wait(&format!("four pods of {IMAGE}"), PATIENCE, || {
-        containers(&cluster).iter().filter(|[.., ready]| *ready == true).count() == 4
-    });
-    let (before, backup) = (containers(&cluster), cluster.dir.join("old.backup").display().to_string());
-    assert!(run_old(old, &cluster, &["backup", "save", &backup]));
-    assert_eq!(cluster.json(&["status"])["featureLevel"], 1);
-
-    let stop = AtomicBool::new(false);
-    let acknowledged: Vec<String> = std::thread::scope(|scope| {
-        let (cluster, stop) = (&cluster, &stop);
-        let writers = [0, 1, 2, 3].map(|writer| scope.spawn(move || write(old, cluster, stop, writer)));
-        let upgraded = scope.spawn(|| upgrade(cluster)).join();
-        stop.store(true, Ordering::Relaxed);
-        upgraded.unwrap();
-        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
-    });
-    let stored: Vec<Value> =
-        cluster.items("configmaps", "").into_iter().map(|map| map["metadata"]["name"].clone()).collect();
-    eprintln!("{} writes were acknowledged during the upgrade", acknowledged.len());
-    assert!(acknowledged.len() > 50 && acknowledged.iter().all(|name| stored.contains(&json!(name))));
-    assert_eq!(containers(&cluster), before);
-    restore(&cluster, &backup);
 }

@@ -290,34 +290,49 @@ fn builds_are_current_and_old_releases_make_room() {
     a_tenant_deploys_to_its_own_namespace(cluster, dir.path());
 }
 
+/// Balsa 0.5 recorded no releases. The scenarios of the crate `deploy` cover the other differences of its objects.
+fn a_project_without_releases_becomes_the_first_release(project: &Project, stock: &str) {
+    for secret in project.cluster.items("secrets", "") {
+        if secret["type"] == "balsa.dev/release.v1" {
+            project.cluster.kubectl(&["delete", "secret", secret["metadata"]["name"].as_str().unwrap()], "");
+        }
+    }
+    assert!(project.balsa("app down -n default", 1).contains("db can have data"));
+    project.deploy(&[&WEB.replacen('{', CRASH, 1), stock], "--timeout 3", 1);
+    assert_eq!(project.history(), ["found running: current", "deploy: rolled back"]);
+    assert_eq!(project.page().unwrap(), "one");
+    testkit::write_site(&project.dir, "three").unwrap();
+    project.deploy(&[WEB, STORE, stock], "", 0);
+    assert_eq!(project.page().unwrap(), "three");
+}
+
 #[test]
-fn a_level_5_project_keeps_its_data_and_becomes_the_first_release() {
-    let Some(old) = crate::upgrade::older_binary("a_level_5_project_keeps_its_data_and_becomes_the_first_release", 5)
-    else {
+fn a_project_keeps_its_data_and_releases_through_an_upgrade() {
+    let Some(old) = crate::upgrade::older_binary("a_project_keeps_its_data_and_releases_through_an_upgrade") else {
         return;
     };
-    let (cluster, dir) = (&Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]), tempfile::tempdir().unwrap());
+    let cluster = &Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
+    let dir = tempfile::tempdir().unwrap();
     let mut project = Project { program: old, ..Project::new(cluster, dir.path()) };
     let stock =
         format!("db: {{image: '{}', command: [sleep, '9999'], init: true, restart: always}}", crate::cluster::IMAGE);
     project.deploy(&[WEB, STORE, &stock], "--host shop.test", 0);
     project.in_store("echo kept > /data/file");
-    for member in ["master-1", "worker-1"] {
-        cluster.dev(&["kill", member]);
-        cluster.dev(&["up"]);
-    }
-    cluster.wait("feature level 6", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 6);
-    project.program = binary();
     let stock_pods = || Vec::from_iter(cluster.running().into_iter().filter(|(name, ..)| name.starts_with("db-")));
     let before = stock_pods();
-    assert!(project.balsa("app down -n default", 1).contains("db can have data"));
-    project.deploy(&[&WEB.replacen('{', CRASH, 1), &stock], "--timeout 3", 1);
-    assert_eq!(project.history(), ["found running: current", "deploy: rolled back"]);
-    assert_eq!(project.page().unwrap(), "one");
+    assert_eq!(before.len(), 1);
+
+    crate::upgrade::by_hand(cluster, &["master-1", "worker-1"]);
+    project.program = binary();
+    assert_eq!(project.history(), ["deploy: current"]);
     testkit::write_site(&project.dir, "two").unwrap();
     project.deploy(&[WEB, STORE, &stock], "", 0);
-    assert_eq!(
-        (project.page().unwrap(), project.in_store("/busybox cat /data/file"), stock_pods()),
-        ("two".into(), "kept\n".into(), before)
-    );
+    assert_eq!(project.page().unwrap(), "two");
+    project.balsa("app rollback -n default", 0);
+    assert_eq!(project.history(), ["deploy: superseded", "deploy: superseded", "rollback to 1: current"]);
+    assert_eq!(project.page().unwrap(), "one");
+
+    a_project_without_releases_becomes_the_first_release(&project, &stock);
+    assert_eq!(project.in_store("/busybox cat /data/file"), "kept\n");
+    assert_eq!(stock_pods(), before);
 }

@@ -1,16 +1,17 @@
 //! Moving in, installing without a registry, logging in, and `balsa upgrade`.
 
+pub(crate) mod agents;
 mod import;
+pub(crate) mod load;
 mod login;
 mod moving_in;
 mod site;
 mod upgrade;
 
 use crate::cluster::Cluster;
-use crate::upgrade::older_binary;
 
 /// The standard error of a command that must fail.
-fn failure(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) fn failure(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(arguments);
     assert!(!output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8(output.stderr).unwrap()
@@ -49,44 +50,5 @@ fn a_cluster_is_filled_and_upgraded() {
         scope.spawn(|| login::tokens_and_plugins_log_in(&cluster));
     });
     site::archives_and_manifests_need_no_registry(&cluster);
-    upgrade::replaces_every_member_under_load(&cluster, &crate::cluster::binary(), 6);
-}
-
-#[test]
-fn a_level_2_cluster_is_upgraded_in_one_command() {
-    let Some(old) = older_binary("a_level_2_cluster_is_upgraded_in_one_command", 2) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
-    upgrade::replaces_every_member_under_load(&cluster, &old, 2);
-    crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
-}
-
-#[test]
-fn a_level_3_cluster_is_upgraded_in_one_command() {
-    let Some(old) = older_binary("a_level_3_cluster_is_upgraded_in_one_command", 3) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
-    upgrade::replaces_every_member_under_load(&cluster, &old, 3);
-    crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
-}
-
-#[test]
-fn a_level_4_cluster_is_upgraded_in_one_command() {
-    let Some(old) = older_binary("a_level_4_cluster_is_upgraded_in_one_command", 4) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
-    upgrade::replaces_every_member_under_load(&cluster, &old, 4);
-    crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
-}
-
-#[test]
-fn a_level_5_cluster_is_upgraded_in_one_command() {
-    let Some(old) = older_binary("a_level_5_cluster_is_upgraded_in_one_command", 5) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
-    upgrade::replaces_every_member_under_load(&cluster, &old, 5);
-    crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
-}
-
-#[test]
-fn a_level_2_worker_is_rolled_back() {
-    let Some(old) = older_binary("a_level_2_worker_is_rolled_back", 2) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
-    upgrade::a_worker_is_rolled_back_and_resolves_new_names(&cluster, &old);
+    upgrade::replaces_every_member_under_load(&cluster);
 }

@@ -11,6 +11,7 @@ mod retirement;
 mod s3;
 mod sized;
 mod transfers;
+pub(crate) mod upgrade;
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
@@ -58,12 +59,10 @@ fn data_is_kept_with_a_faulty_repository() {
 }
 
 #[test]
-fn data_is_kept_through_an_upgrade_from_level_4() {
-    let Some(old) = crate::upgrade::older_binary("storage::data_is_kept_through_an_upgrade_from_level_4", 4) else {
-        return;
-    };
+fn data_is_kept_through_an_upgrade() {
+    let Some(old) = crate::upgrade::older_binary("storage::data_is_kept_through_an_upgrade") else { return };
     let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
-    repositories::jobs_and_backups_of_level_4_keep_working(&cluster, &s3::Server::start(&cluster));
+    upgrade::volumes_and_backups_keep_working(&cluster, &s3::Server::start(&cluster));
 }
 
 #[test]

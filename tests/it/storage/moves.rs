@@ -43,12 +43,6 @@ pub(super) fn store(cluster: &Cluster, node: &str) -> disks::Store {
     disks::Store::in_data_dir(&cluster.dir.join(format!("nodes/{node}/data")))
 }
 
-fn failure(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.run(arguments);
-    assert!(!output.status.success(), "{arguments:?}");
-    String::from_utf8_lossy(&output.stderr).into()
-}
-
 /// Where the host sees a volume of a running pod.
 fn host_path(cluster: &Cluster, pod: &Value, volume: &str) -> PathBuf {
     let (node, uid) = (pod["spec"]["nodeName"].as_str().unwrap(), pod["metadata"]["uid"].as_str().unwrap());
@@ -181,30 +175,4 @@ fn volumes_move_behind_nat() {
     a_slow_move_shows_its_progress_and_can_be_cancelled(&cluster, &pod);
     a_set_grows_its_claims(&cluster);
     a_retirement_changes_the_rate_of_a_running_move(&cluster);
-}
-
-#[test]
-fn a_worker_of_level_5_neither_sends_nor_receives() {
-    let Some(old) = crate::upgrade::older_binary("storage::moves::a_worker_of_level_5", 5) else { return };
-    let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "2"]);
-    let restart = |member: &str| {
-        cluster.dev(&["kill", member]);
-        cluster.dev(&["start", member]);
-    };
-    cluster.claim("data", ("local", "1Gi"), json!({}));
-    let pod = start_set(&cluster, "app", &["data"], "test -e /data/file || echo kept > /data/file; exec sleep 9999");
-    restart("master-1");
-    cluster.until_true("level 6", || cluster.json(&["status"])["featureLevel"] == moves::SINCE);
-    assert!(failure(&cluster, &["volume", "move", "data"]).contains("node worker-1 cannot move volumes"));
-    restart("worker-1");
-    assert!(failure(&cluster, &["volume", "move", "data"]).contains("worker-2: it needs a worker of version 0.6"));
-    let rejected = cluster.try_kubectl(&["annotate", "pvc", "data", "balsa.dev/move-to=worker-2"], "").unwrap_err();
-    assert!(rejected.contains("node worker-2 cannot move volumes"), "{rejected}");
-    restart("worker-2");
-    cluster.ok(&["volume", "move", "data"]);
-    cluster.ready("app-0", &pod);
-    assert_eq!(
-        (cluster.shell("app-0", "cat /data/file"), node_of(&cluster, "data")),
-        ("kept".into(), "worker-2".into())
-    );
 }

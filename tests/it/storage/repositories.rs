@@ -39,7 +39,7 @@ pub(super) fn back_up(cluster: &Cluster, claim: &str) -> Status {
     until_backup_ends(cluster, claim, &start_backup(cluster, claim))
 }
 
-fn claim_with_a_backup(cluster: &Cluster, store: &Server, name: &str) -> Status {
+pub(super) fn claim_with_a_backup(cluster: &Cluster, store: &Server, name: &str) -> Status {
     secret(cluster, store, name);
     cluster.claim(name, ("local", "16Mi"), json!({}));
     cluster.user(name, name, json!({}));
@@ -310,40 +310,4 @@ pub(super) fn restores_take_turns_in_a_sandbox_with_read_access(cluster: &Cluste
     cluster.user("none", "none", json!({}));
     cluster.until_event("none", "the newest are");
     cluster.remove(&["pod,pvc", "shared", "first", "second", "none"]);
-}
-
-/// The masters are upgraded first, and then the worker.
-pub(super) fn jobs_and_backups_of_level_4_keep_working(cluster: &Cluster, store: &Server) {
-    let restart = |member: &str| {
-        cluster.dev(&["kill", member]);
-        cluster.dev(&["start", member]);
-    };
-    let restore = |name: &str, class: &str, source: &str| {
-        cluster.claim(name, (class, "16Mi"), restoring(source, &format!("default/{source}")));
-        cluster.user(name, name, json!({}));
-        cluster.until_running(name);
-        assert_eq!(cluster.shell(name, "cat /data/file"), "precious");
-    };
-    claim_with_a_backup(cluster, store, "oldest");
-    restart("master-1");
-    claim_with_a_backup(cluster, store, "mixed");
-    restore("by-old-worker", "sized", "oldest");
-
-    // A worker of level 4 could leave a volume frozen, and a part of its copy.
-    let volumes = cluster.dir.join("nodes/worker-1/data/volumes");
-    let uid = cluster.json(&["get", "pod", "by-old-worker"])["metadata"]["uid"].take();
-    let (mount, part) = (volumes.join(uid.as_str().unwrap()).join("data/"), volumes.join("../persistent/gone_new1"));
-    assert!(Command::new("fsfreeze").arg("--freeze").arg(mount).status().unwrap().success());
-    std::fs::write(&part, "").unwrap();
-    restart("worker-1");
-    cluster.shell("by-old-worker", "echo thawed > /data/other");
-    cluster.until_true("the sweep", || !part.exists());
-    let pods = Path::new(cluster.config("worker-1")["kubeletDir"].as_str().unwrap()).join("pods");
-    cluster.until_true("a directory for each pod", || std::fs::read_dir(&pods).unwrap().count() == 3);
-
-    restore("local", "local", "oldest");
-    restore("sized", "sized", "mixed");
-    assert_eq!(back_up(cluster, "oldest").backups.len(), 2);
-    cluster.remove(&["pod,pvc", "--all"]);
-    cluster.until_true("the last volume to go", || std::fs::read_dir(&pods).unwrap().count() == 0);
 }

@@ -39,7 +39,7 @@ fn behind_nat() {
 fn after_an_upgrade() {
     const NAME: &str = "network::encrypted::after_an_upgrade";
     const STAGES: &[&[Scenario]] = &[
-        scenarios![switch::an_old_worker_blocks_the_switch],
+        scenarios![switch::all_members_are_upgraded],
         scenarios![switch::on_and_off_under_load],
         scenarios![
             policies::recipes,
@@ -53,7 +53,7 @@ fn after_an_upgrade() {
         scenarios![switch::forged_plain_and_revoked_senders_reach_no_pod],
     ];
     run(NAME, STAGES, || {
-        let old = crate::upgrade::older_binary(NAME, 4)?;
+        let old = crate::upgrade::older_binary(NAME)?;
         Lab::up_by("dual", 1, 3, |flags| Cluster::up_by(&old, flags))
     });
 }
@@ -62,7 +62,7 @@ fn after_an_upgrade() {
 fn during_an_upgrade() {
     const NAME: &str = "network::encrypted::during_an_upgrade";
     run(NAME, &[scenarios![switch::each_member_is_upgraded_under_load]], || {
-        let old = crate::upgrade::older_binary(NAME, 5)?;
+        let old = crate::upgrade::older_binary(NAME)?;
         Lab::up_by("dual", 3, 3, |flags| Cluster::up_by(&old, &[flags, &["--encrypt-network"]].concat()))
     });
 }

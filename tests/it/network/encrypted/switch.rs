@@ -1,4 +1,4 @@
-//! A cluster of feature level 4 on one link, which is upgraded and then encrypted.
+//! A cluster of the previous release on one link, which is upgraded and then encrypted.
 
 use super::{capture, continues, has_marker, open, open_between_pods, tunnel_status, wait_for_paths};
 use crate::network::fixture::ECHO_PORT;
@@ -9,15 +9,8 @@ use serde_json::json;
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-pub(super) fn an_old_worker_blocks_the_switch(lab: &Lab) {
-    let upgrade = |member| (lab.cluster.dev(&["kill", member]), lab.cluster.dev(&["up"]));
-    for member in ["master-1", "worker-1", "worker-2"] {
-        upgrade(member);
-    }
-    lab.cluster.wait("feature level 6", PATIENCE, || lab.cluster.json(&["status"])["featureLevel"] == 6);
-    let error = String::from_utf8(lab.cluster.run(&["network", "encryption", "on"]).stderr).unwrap();
-    assert!(error.contains("too old to encrypt: worker-3;"), "{error}");
-    upgrade("worker-3");
+pub(super) fn all_members_are_upgraded(lab: &Lab) {
+    crate::upgrade::by_hand(&lab.cluster, &["master-1", "worker-1", "worker-2", "worker-3"]);
 }
 
 /// Every kind of path from worker-1 to worker-2, each to the fixture's HTTP port and to its echo port.
@@ -111,7 +104,7 @@ pub(super) fn each_member_is_upgraded_under_load(lab: &Lab) {
         });
         assert!(!has_marker(&frames), "plain text during the upgrade of {member}");
     }
-    assert_eq!(lab.cluster.json(&["status"])["featureLevel"], 6);
+    assert_eq!(lab.cluster.json(&["status"])["featureLevel"], state::FEATURE_LEVEL);
     wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct" && path["verified"] == true);
 }
 
