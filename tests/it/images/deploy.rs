@@ -3,11 +3,12 @@
 use super::{address, page, reconfigure, run};
 use crate::cluster::{Cluster, binary};
 use crate::group::text;
-use crate::workloads::{PATIENCE, cluster};
+use crate::workloads::cluster;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use testkit::eventually;
 
 const WEB: &str = "web: {build: ., ports: ['80:8080']}";
 const STORE: &str = "store: {build: ., volumes: ['data:/data']}";
@@ -175,7 +176,7 @@ fn a_pod_on_a_lost_node_holds_up_no_job(project: &Project) {
     deploy(9_998);
     let (_, node, _) = project.cluster.running().into_iter().find(|(name, ..)| name.starts_with("job-")).unwrap();
     project.cluster.dev(&["kill", &node]);
-    project.cluster.wait("the replacement", PATIENCE, || {
+    eventually("the replacement", || {
         project.cluster.running().iter().any(|(name, other, _)| name.starts_with("job-") && *other != node)
     });
     assert!(deploy(9_999).contains("job is ready"));

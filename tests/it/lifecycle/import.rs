@@ -1,8 +1,8 @@
 //! `balsa import` from a Compose file and from another cluster.
 
 use crate::cluster::Cluster;
-use crate::workloads::PATIENCE;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 const COMPOSE: &str = r#"
 name: shop
@@ -71,7 +71,8 @@ pub(super) fn a_cluster_is_copied_with_its_owners(target: &Cluster) {
     source.kubectl(&["apply", "-f", "-"], SOURCE);
     let create = |object: &Value| source.try_kubectl(&["create", "-n", "moved", "-f", "-"], &object.to_string());
     let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}, "size": 3});
-    source.wait("the definition", PATIENCE, || create(&widget).is_ok());
+    eventually("the definition", || source.words("get -n moved widgets"));
+    create(&widget).unwrap();
     let field = |cluster: &Cluster, object: &str, path: &str| {
         cluster.words(&format!("get -n moved {object} -o jsonpath={{.{path}}}")).unwrap()
     };

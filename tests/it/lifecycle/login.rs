@@ -2,8 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::encryption::balsa;
-use crate::workloads::PATIENCE;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 pub(super) fn tokens_and_plugins_log_in(cluster: &Cluster) {
     cluster.words("create serviceaccount reader").unwrap();
@@ -21,7 +21,7 @@ pub(super) fn tokens_and_plugins_log_in(cluster: &Cluster) {
     };
     let plugin = json!({"apiVersion": version, "command": "echo", "args": [credential.to_string()]});
     for user in [json!({"token": token}), json!({"tokenFile": "reader.token"}), json!({"exec": plugin})] {
-        cluster.wait("the binding to apply", PATIENCE, || get(&user, "serviceaccounts").is_ok());
+        eventually("the binding to apply", || get(&user, "serviceaccounts"));
         assert!(get(&user, "secrets").unwrap_err().contains("system:serviceaccount:default:reader"));
     }
     assert!(get(&json!({"token": "wrong"}), "serviceaccounts").is_err());

@@ -2,10 +2,11 @@
 
 use super::failure;
 use crate::cluster::{Cluster, binary};
-use crate::workloads::{PATIENCE, database};
+use crate::workloads::database;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
+use testkit::eventually;
 
 const SHOP: &str = r#"
 name: shop
@@ -130,8 +131,9 @@ fn only_the_proxy_passes_the_policy(cluster: &Cluster) {
     cluster.words("create -n shop ingress app --rule /*=routed:8080").unwrap();
     let pod = &cluster.json(&["get", "pods", "-n", "shop", "-l", "app.kubernetes.io/name=app"])["items"][0];
     let other = cluster.namespace(if pod["spec"]["nodeName"] == "worker-1" { "worker-2" } else { "worker-1" });
-    cluster
-        .wait("the other node's proxy", PATIENCE, || get(&other, &["http://127.0.0.1/cgi-bin/rows"]) == "old migrated");
+    eventually("the other node's proxy", || {
+        assert_eq!(get(&other, &["http://127.0.0.1/cgi-bin/rows"]), "old migrated")
+    });
     // With the DSCP value of the proxy.
     let forge = "import socket, sys; s = socket.socket(); s.setsockopt(0, socket.IP_TOS, 28); s.settimeout(3); s.connect((sys.argv[1], 8080))";
     let script = format!("nsenter --net={other} python3 -c '{forge}' $0 2>&1 || :");
@@ -157,7 +159,7 @@ pub(super) fn a_shop_keeps_its_rows(cluster: &Cluster) {
         cluster.words("get -n shop service web-published -o jsonpath={.status.loadBalancer.ingress[0].ip}").unwrap();
     let (member, url) = (cluster.namespace("master-1"), format!("http://{address}:8085/cgi-bin/rows"));
     let has_rows = |after: &str| {
-        cluster.wait(&format!("the rows after {after}"), PATIENCE, || get(&member, &[&url]) == "old migrated")
+        eventually(&format!("the rows after {after}"), || assert_eq!(get(&member, &[&url]), "old migrated"));
     };
     has_rows("the start");
     for name in ["db", "migrate", "app", "backup", "web"] {
@@ -192,7 +194,10 @@ pub(super) fn no_pod_starts_after_an_interrupted_copy(cluster: &Cluster) {
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/rows"}]);
     cluster.put("Pod", "reader", pod);
-    cluster.until("pod", "reader", |pod| pod["status"].to_string().contains("has not finished"));
+    eventually("the pod to report the unfinished copy", || {
+        let status = cluster.object("pod", "reader")["status"].to_string();
+        assert!(status.contains("has not finished"), "{status}");
+    });
     sh(project.path(), "balsa volume copy d claim:default/rows --kubeconfig $0", &kubeconfig);
     cluster.eventually_prints("logs reader", "file");
 }

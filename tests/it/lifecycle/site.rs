@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::workloads::template;
 use serde_json::{Value, json};
 use std::process::Command;
+use testkit::eventually;
 
 pub(super) fn archives_and_manifests_need_no_registry(cluster: &Cluster) {
     const IMAGE: &str = "registry.local/archived:1";
@@ -27,14 +28,16 @@ pub(super) fn archives_and_manifests_need_no_registry(cluster: &Cluster) {
     cluster.ready("archived", &Value::Null);
     pod["metadata"]["labels"] = json!({"edited": "yes"});
     std::fs::write(manifests.join("pod.json"), pod.to_string()).unwrap();
-    cluster.until("pod", "archived", |pod| pod["metadata"]["labels"] == json!({"edited": "yes"}));
+    eventually("the edit", || {
+        assert_eq!(cluster.object("pod", "archived")["metadata"]["labels"], json!({"edited": "yes"}))
+    });
 
     let map =
         |name: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a: file}}}}");
     std::fs::write(manifests.join("mixed.yaml"), map("mixed") + "\n---\n{apiVersion: x.io/v1, kind: X}").unwrap();
-    cluster.until("configmap", "mixed", |map| map["data"]["a"] == "file");
+    eventually("the valid object", || assert_eq!(cluster.object("configmap", "mixed")["data"]["a"], "file"));
     cluster.kubectl(&["patch", "configmap", "mixed", "-p", r#"{"data": {"a": "edited"}}"#], "");
     std::fs::write(manifests.join("next.yaml"), map("next")).unwrap();
-    cluster.until("configmap", "next", |map| map["data"]["a"] == "file");
+    eventually("the next file", || assert_eq!(cluster.object("configmap", "next")["data"]["a"], "file"));
     assert_eq!(cluster.object("configmap", "mixed")["data"]["a"], "edited");
 }

@@ -16,6 +16,7 @@ pub(crate) mod upgrade;
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
 use std::time::Duration;
+use testkit::eventually;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -115,11 +116,10 @@ trait Lab {
 
     /// Waits until the field at a JSON pointer has this value, and returns the object.
     fn until_field(&self, (kind, name): (&str, &str), pointer: &str, value: &str) -> Value {
-        let get = || self.cluster().json(&["get", kind, name]);
-        self.until_true(&format!("{kind} {name} to have {pointer} {value}"), || {
-            get().pointer(pointer).is_some_and(|found| found == value)
-        });
-        get()
+        eventually(&format!("{kind} {name} to have {pointer} {value}"), || {
+            let object = self.cluster().json(&["get", kind, name]);
+            if object.pointer(pointer).is_some_and(|found| found == value) { Ok(object) } else { Err(object) }
+        })
     }
 
     fn until_running(&self, pod: &str) -> Value {
@@ -128,7 +128,10 @@ trait Lab {
 
     fn until_event(&self, name: &str, part: &str) {
         let is_it = |line: &str| line.split(' ').next() == Some(name) && line.contains(part);
-        self.until_true(&format!("an event about {name} with {part}"), || self.events().lines().any(is_it));
+        eventually(&format!("an event about {name} with {part}"), || {
+            let events = self.events();
+            assert!(events.lines().any(is_it), "{events}");
+        });
     }
 
     fn shell(&self, pod: &str, script: &str) -> String {

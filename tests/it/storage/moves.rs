@@ -8,6 +8,7 @@ use objects::storage::SELECTED_NODE;
 use objects::views::Object;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use testkit::eventually;
 
 /// Creates a StatefulSet whose pod prefers worker-1, and mounts each claim under its name.
 pub(super) fn start_set(cluster: &Cluster, name: &str, claims: &[&str], script: &str) -> Value {
@@ -101,18 +102,14 @@ fn volumes_move_with_their_pod() {
     assert!(log(&cluster, "worker-2").contains("is_direct=true"));
     let (listed, old) = (cluster.kubectl(&["get", "pv"], ""), store(&cluster, "worker-1"));
     assert_eq!(listed.matches("OldCopy").count(), 3, "{listed}");
-    cluster.until_true("the old copies to lose their names", || {
-        old.handles()
-            .unwrap()
-            .iter()
-            .filter(|handle| {
-                listed.lines().any(|line| line.starts_with(&format!("{handle} ")) && line.contains("OldCopy"))
-            })
-            .count()
-            == 3
+    eventually("the old copies to lose their names", || {
+        let is_old_copy = |handle: &&String| {
+            listed.lines().any(|line| line.starts_with(&format!("{handle} ")) && line.contains("OldCopy"))
+        };
+        assert_eq!(old.handles().unwrap().iter().filter(is_old_copy).count(), 3);
     });
     cluster.remove(&["statefulset,pvc", "--all"]);
-    cluster.until_true("empty disks", || {
+    eventually("empty disks", || {
         ["worker-1", "worker-2"].iter().all(|node| store(&cluster, node).handles().unwrap().is_empty())
     });
 }
@@ -122,12 +119,14 @@ fn a_slow_move_shows_its_progress_and_can_be_cancelled(cluster: &Cluster, pod: &
     let n_copies = || store(cluster, "worker-1").handles().unwrap().len();
     let n_before = n_copies();
     cluster.kubectl(&["annotate", "pvc", "local", "balsa.dev/move-to=worker-1", "balsa.dev/move-rate=2Mi"], "");
-    cluster.until_true("progress", || {
-        status(cluster, "local").phase == Stage::Copying && status(cluster, "local").percent > 0
+    let percent = eventually("progress", || {
+        let status = status(cluster, "local");
+        assert!(status.phase == Stage::Copying && status.percent > 0, "{status:?}");
+        Some(status.percent)
     });
-    assert!(status(cluster, "local").percent < 80, "the rate is limited");
+    assert!(percent < 80, "the rate is limited");
     assert_eq!(cluster.ok(&["volume", "move", "sized", "--cancel"]), "Cancelled the move of default/sized.\n");
-    cluster.until_true("the deletion of the new copies", || n_copies() == n_before);
+    eventually("the deletion of the new copies", || assert_eq!(n_copies(), n_before));
     assert_eq!(cluster.object("pod", "app-0")["metadata"]["uid"], pod["metadata"]["uid"]);
 }
 
@@ -158,7 +157,7 @@ fn a_retirement_changes_the_rate_of_a_running_move(cluster: &Cluster) {
     cluster.shell("app-0", "head -c 300000000 /dev/zero > /local/more");
     let request = ["balsa.dev/move-to=worker-1", "balsa.dev/move-rate=1Mi"];
     cluster.kubectl(&[&["annotate", "--overwrite", "pvc", "local"][..], &request].concat(), "");
-    cluster.until_true("the copy", || status(cluster, "local").phase == Stage::Copying);
+    eventually("the copy", || assert_eq!(status(cluster, "local").phase, Stage::Copying));
     cluster.ok(&["node", "retire", "worker-2", "--rate", "1Gi"]);
     assert_eq!(node_of(cluster, "local"), "worker-1");
     assert_eq!(cluster.object("pvc", "local")["metadata"]["annotations"]["balsa.dev/move-rate"], "1Gi");

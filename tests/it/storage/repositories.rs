@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
+use testkit::eventually;
 
 /// Creates the Secret `name` for a repository with that path.
 pub(super) fn secret(cluster: &Cluster, store: &Server, name: &str) {
@@ -27,12 +28,12 @@ pub(super) fn start_backup(cluster: &Cluster, claim: &str) -> String {
 }
 
 pub(super) fn until_backup_ends(cluster: &Cluster, claim: &str, trigger: &str) -> Status {
-    let get = || cluster.json(&["get", "pvc", claim]);
-    cluster.until_true("the end of the backup", || {
-        let claim = get();
-        Status::of(&claim).unwrap().trigger == trigger && claim["metadata"]["labels"][objects::volumes::JOB].is_null()
-    });
-    Status::of(&get()).unwrap()
+    eventually("the end of the backup", || {
+        let claim = cluster.json(&["get", "pvc", claim]);
+        let status = Status::of(&claim).unwrap();
+        let is_running = !claim["metadata"]["labels"][objects::volumes::JOB].is_null();
+        if status.trigger == trigger && !is_running { Ok(status) } else { Err(format!("{status:?}")) }
+    })
 }
 
 pub(super) fn back_up(cluster: &Cluster, claim: &str) -> Status {
@@ -215,13 +216,14 @@ pub(super) fn the_second_hook_waits_for_that_of_a_killed_worker(cluster: &Cluste
     let data = cluster.dir.join("nodes/worker-1/data/persistent").join(volume.as_str().unwrap());
     let log = || std::fs::read_to_string(data.join("log")).unwrap_or_default();
     start_backup(cluster, "hooked");
-    cluster.until_true("the first hook", || !log().is_empty());
+    eventually("the first hook", || !log().is_empty());
     cluster.dev(&["kill", "worker-1"]);
     cluster.patch("pvc/hooked", json!({"metadata": {"annotations": {"balsa.dev/backup-now": null}}}));
     cluster.dev(&["start", "worker-1"]);
+    // A second hook that does not wait would run during this time.
     std::thread::sleep(std::time::Duration::from_secs(5));
     std::fs::write(data.join("go"), "").unwrap();
-    cluster.until_true("both hooks", || log().lines().count() >= 3);
+    eventually("both hooks", || log().lines().count() >= 3);
     assert_eq!(log(), "start\nlock\nunlock\n");
     cluster.remove(&["pod,pvc", "hooked"]);
 }
@@ -280,7 +282,8 @@ pub(super) fn restores_take_turns_in_a_sandbox_with_read_access(cluster: &Cluste
         cluster.claim(name, (class, "16Mi"), restoring("shared", "default/shared"));
         cluster.user(name, name, json!({}));
     }
-    cluster.until_true("a restore", || !crate::cluster::processes(&["/restic --no-cache restore"]).is_empty());
+    eventually("a restore", || !crate::cluster::processes(&["/restic --no-cache restore"]).is_empty());
+    // A second restore that does not wait would start during this time.
     std::thread::sleep(std::time::Duration::from_secs(3));
     let [pid] = &restics(store)[..] else { panic!("{:?}", restics(store)) };
     let of_restic = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();

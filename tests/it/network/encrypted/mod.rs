@@ -5,7 +5,7 @@ mod observing;
 mod switch;
 
 use super::lab::{Lab, items};
-use super::probe::{Client, PATIENCE, echo, eventually};
+use super::probe::{Client, echo};
 use super::{Scenario, fixture, ingress, policies, run, services};
 use crate::cluster::Cluster;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, setsockopt, socket, sockopt};
@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::net::{IpAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 /// Every reply of the fixture has it.
 const MARKER: &[u8] = b"\"peer\":\"";
@@ -89,17 +90,20 @@ fn tunnel_status(lab: &Lab, worker: &str) -> Value {
     page.map_or_else(Value::from, |text| serde_json::from_str(&text).unwrap())
 }
 
+/// The path from worker-1 to worker-2, if the paths in both directions are as expected.
+fn find_paths(lab: &Lab, is_expected: impl Fn(&Value) -> bool) -> Result<Value, String> {
+    let status = lab.cluster.json(&["network", "status", "worker-1", "worker-2"]);
+    let paths = Vec::from_iter(items(&status["nodes"]).iter().map(|node| &node["peers"][0]));
+    if paths.iter().all(|path| is_expected(path)) { Ok(paths[0].clone()) } else { Err(status.to_string()) }
+}
+
 /// Waits until worker-1 and worker-2 have such paths to each other, and returns the first one's.
-fn wait_for_paths(lab: &Lab, patience: Duration, is_expected: impl Fn(&Value) -> bool) -> Value {
-    eventually(patience, || {
-        let status = lab.cluster.json(&["network", "status", "worker-1", "worker-2"]);
-        let paths = Vec::from_iter(items(&status["nodes"]).iter().map(|node| &node["peers"][0]));
-        if paths.iter().all(|path| is_expected(path)) { Ok(paths[0].clone()) } else { Err(status.to_string()) }
-    })
+fn wait_for_paths(lab: &Lab, is_expected: impl Fn(&Value) -> bool) -> Value {
+    eventually("the paths between the workers", || find_paths(lab, &is_expected))
 }
 
 fn open(client: &Client, address: IpAddr, port: u16) -> TcpStream {
-    eventually(PATIENCE, || client.connect((address, port).into()).map_err(|error| format!("{address}: {error}")))
+    eventually(&format!("a connection to {address}"), || client.connect((address, port).into()))
 }
 
 /// A connection from worker-1 to worker-2.

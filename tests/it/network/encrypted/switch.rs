@@ -1,13 +1,14 @@
 //! A cluster of the previous release on one link, which is upgraded and then encrypted.
 
-use super::{capture, continues, has_marker, open, open_between_pods, tunnel_status, wait_for_paths};
+use super::{capture, continues, find_paths, has_marker, open, open_between_pods, tunnel_status};
 use crate::network::fixture::ECHO_PORT;
 use crate::network::hosts::{all_paths, mesh};
 use crate::network::lab::{Family, Lab, WEB, cluster_ips, port};
-use crate::network::probe::{Client, PATIENCE, check, echo, eventually, get};
-use serde_json::json;
+use crate::network::probe::{Client, check, echo, get};
+use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
+use testkit::eventually;
 
 pub(super) fn all_members_are_upgraded(lab: &Lab) {
     crate::upgrade::by_hand(&lab.cluster, &["master-1", "worker-1", "worker-2", "worker-3"]);
@@ -70,6 +71,7 @@ pub(super) fn on_and_off_under_load(lab: &Lab) {
         streams.extend(paths.iter().map(|(client, ip, ports)| open(client, *ip, ports[1])));
         let n_requests = under_load(&format!("{command} (step {i})"), &paths, &streams, || {
             lab.cluster.ok(&Vec::from_iter(["network"].into_iter().chain(command.split(' '))));
+            // Keeps the load running after the change.
             std::thread::sleep(Duration::from_secs(1));
         });
         println!("{command}: {n_requests} requests, none failed");
@@ -97,6 +99,7 @@ pub(super) fn each_member_is_upgraded_under_load(lab: &Lab) {
         let upgrade = || {
             lab.cluster.dev(&["kill", member]);
             lab.cluster.dev(&["up"]);
+            // Keeps the load running after the change.
             std::thread::sleep(Duration::from_secs(3));
         };
         let frames = capture(lab, || {
@@ -105,7 +108,7 @@ pub(super) fn each_member_is_upgraded_under_load(lab: &Lab) {
         assert!(!has_marker(&frames), "plain text during the upgrade of {member}");
     }
     assert_eq!(lab.cluster.json(&["status"])["featureLevel"], state::FEATURE_LEVEL);
-    wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct" && path["verified"] == true);
+    eventually("verified paths", || find_paths(lab, |path| path["path"] == "direct" && path["verified"] == true));
 }
 
 pub(super) fn ipv6_and_a_workers_relay_carry_the_tunnel(lab: &Lab) {
@@ -115,11 +118,12 @@ pub(super) fn ipv6_and_a_workers_relay_carry_the_tunnel(lab: &Lab) {
             "table {family} blocked {{ chain input {{ type filter hook input priority 0; udp dport 51871 drop; }}; }}"
         );
         lab.shell("worker-1", &format!("nft '{table}'"));
-        wait_for_paths(lab, PATIENCE, |path| path["via"].as_str().is_some_and(|text| text.starts_with(via)));
+        let is_via = |path: &Value| path["via"].as_str().is_some_and(|text| text.starts_with(via));
+        eventually(&format!("paths via {via}"), || find_paths(lab, is_via));
         check(via, &mesh(lab));
     }
     lab.shell("worker-1", "nft delete table ip blocked; nft delete table ip6 blocked");
-    wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct");
+    eventually("direct paths", || find_paths(lab, |path| path["path"] == "direct"));
 }
 
 pub(super) fn tunnels_need_neither_masters_nor_workers(lab: &Lab) {
@@ -146,7 +150,7 @@ pub(super) fn forged_plain_and_revoked_senders_reach_no_pod(lab: &Lab) {
     };
     let bind = |client: Client, source: IpAddr| client.enter(|| UdpSocket::bind((source, 0)).unwrap());
     let honest = bind(lab.in_pod("client-3"), lab.pod_ips("client-3")[0]);
-    eventually(PATIENCE, || arrives(&honest).then_some(()).ok_or("no datagram".into()));
+    eventually("a datagram", || arrives(&honest));
 
     // The host of worker-3 no longer follows its worker's rules.
     lab.cluster.dev(&["kill", "worker-3"]);
@@ -173,7 +177,9 @@ pub(super) fn forged_plain_and_revoked_senders_reach_no_pod(lab: &Lab) {
     lab.shell("worker-3", "ip link delete left");
     assert!(arrives(&honest));
     lab.cluster.ok(&["revoke", "worker", "worker-3"]);
-    eventually(Duration::from_secs(3), || if arrives(&honest) { Err("a revoked worker".into()) } else { Ok(()) });
+    // The time limit is part of the check.
+    let is_cut_off = testkit::holds_within(Duration::from_secs(3), Duration::from_millis(100), || !arrives(&honest));
+    assert!(is_cut_off, "a revoked worker");
     assert!(!arrives(&honest));
     lab.shell("worker-3", &format!("ip route add {pod} via {node}"));
     assert!(!arrives(&bind(lab.on_node(3), lab.node_ip(3, Family::V4))), "a revoked worker's plain text");
