@@ -21,7 +21,6 @@ const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-s
                         containerd,ca-certificates,curl,e2fsprogs,buildah,netavark,busybox-static,kubectl";
 /// A master has a high priority, so on one emulated CPU an unoptimized one starves the worker.
 const SIZE: Size = Size { n_cpus: 2, memory_mib: 3072 };
-const OLDER_LEVEL: u32 = 5;
 /// Installing Docker takes longest.
 const COMMAND_MAX: Duration = Duration::from_secs(900);
 const HOST: &str = "shop.example.com";
@@ -87,8 +86,8 @@ fn build_disk(dir: &Path, needs_older: bool) -> Result<()> {
     let [current, _] = package::build(&binary(), &dir.join("package"))?;
     let (mut packages, mut programs) = (vec![(current, "root/shop")], vec![binary()]);
     if needs_older {
-        let older = older_versions::binary(&setup::prepare_local(setup::Purpose::Build)?, OLDER_LEVEL)?;
-        let deb = package::build_released(&older, older_versions::commit(OLDER_LEVEL)?, &dir.join("older"))?;
+        let older = older_versions::previous(&setup::prepare_local(setup::Purpose::Build)?)?;
+        let deb = package::build_released(&older, older_versions::PREVIOUS.commit, &dir.join("older"))?;
         packages.push((deb, "srv/older"));
         programs.push(older);
     }

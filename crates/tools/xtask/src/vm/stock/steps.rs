@@ -1,6 +1,7 @@
 //! What a newcomer does on a stock host, and what happens to that host later. Each step returns what it saw.
 
 use super::{DOCKER_PORT, Host, block, wait};
+use crate::older_versions::PREVIOUS;
 use anyhow::{Result, ensure};
 
 pub(in crate::vm) type Step = (&'static str, fn(&Host) -> Result<String>);
@@ -19,7 +20,7 @@ pub(super) const FIRST_RUN: &[Step] = &[
 
 pub(super) const UPGRADES: &[Step] = &[
     ("the provider's setup", provider),
-    ("level 5", older_version),
+    ("the previous release", previous_release),
     ("an upgrade of Balsa", upgrade_balsa),
     ("an upgrade of containerd", upgrade_containerd),
     ("Docker", docker),
@@ -104,11 +105,10 @@ fn reboot(host: &Host) -> Result<String> {
     Ok("the site serves, and no unit has failed".into())
 }
 
-/// Level 5 does not report its readiness, and its doctor does not know ufw.
-fn older_version(host: &Host) -> Result<String> {
+fn previous_release(host: &Host) -> Result<String> {
     host.run("apt-get install -y /srv/older/balsa_*.deb; balsa init --worker; systemctl enable --now balsa-master balsa-worker")?;
-    wait("the node", || Ok(host.run("balsa get nodes")?.contains(" Ready ").then_some(())))?;
-    host.run("balsa deploy --host shop.example.com; ufw allow in on balsa0 to any port 10053 comment balsa")?;
+    host.run("balsa deploy --host shop.example.com")?;
+    follow_the_doctor(host)?;
     host.wait_for_site()?;
     host.run("balsa version")
 }
@@ -127,9 +127,10 @@ fn upgrade(host: &Host, script: &str, is_done: impl Fn(&Host) -> Result<bool>) -
 
 fn upgrade_balsa(host: &Host) -> Result<String> {
     upgrade(host, "apt-get install -y ./balsa_*.deb", |host| {
-        Ok(!host.run("balsa status")?.contains("feature level 5"))
+        Ok(!host.run("balsa status")?.contains(&format!("feature level {}", PREVIOUS.level)))
     })?;
-    follow_the_doctor(host)?;
+    let report = host.run("balsa doctor")?;
+    ensure!(!report.contains("Run: "), "the previous release's firewall rules do not suffice:\n{report}");
     host.run("balsa version")
 }
 
