@@ -3,8 +3,8 @@
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub(crate) struct Cluster {
@@ -52,13 +52,9 @@ impl Cluster {
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = std::env::temp_dir().join(format!("balsa-it-{}-{n}", std::process::id()));
         let cluster = Cluster { dir, tag: Mutex::default(), environment: environment.clone().into() };
-        // Two concurrent `dev up` commands could choose the same free subnet.
-        static STARTING: Mutex<()> = Mutex::new(());
-        let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         let mut up = testkit::balsa(program, &cluster.dir, &[&["dev", "up"], flags].concat());
         let up = up.envs(environment).output().unwrap();
         assert!(up.status.success(), "dev up {flags:?}: {}", String::from_utf8_lossy(&up.stderr));
-        drop(starting);
         *cluster.tag.lock().unwrap() = cluster.planned("tag");
         if cluster.runtime() == "containerd" {
             cluster.dev(&["image", IMAGE, "/bin/busybox"]);
