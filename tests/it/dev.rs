@@ -46,6 +46,8 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
         fails(&cluster, &["dev", "up"], "worker-1 is not ready: it is partitioned; run `balsa dev heal`");
         cluster.dev(&["heal"]);
         cluster.dev(&["up"]);
+    } else {
+        testkit::skip("dev: a partitioned member", "needs network namespaces");
     }
     let folder = std::fs::File::open(&cluster.dir).unwrap();
     folder.lock().unwrap();
@@ -57,6 +59,8 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
         let made = cluster.dev(&["image", "busybox", "/bin/busybox"]);
         assert!(made.contains("loaded docker.io/library/busybox:latest on worker-1"), "{made}");
         fails(&cluster, &["dev", "image", "Busybox", "/bin/busybox"], "lowercase");
+    } else {
+        testkit::skip("dev: `dev image`", "needs the containerd runtime");
     }
 }
 

@@ -94,7 +94,7 @@ fn a_worker_that_is_cut_off_is_replaced_and_stops_what_moved_before_it_reports(c
     if cluster.mode() == "loopback" {
         let told = String::from_utf8_lossy(&cut.stderr).into_owned();
         assert!(!cut.status.success() && told.contains("cannot partition this cluster"), "{told}");
-        return;
+        return testkit::skip("workers: a worker that is cut off", "needs network namespaces");
     }
     let started = Instant::now();
     cluster.wait("replacements elsewhere", PATIENCE, || cluster.running().len() == 3 && on(cluster, "worker-2") == 0);
@@ -135,6 +135,8 @@ fn the_death_of_worker_runtime_and_all_masters_touches_no_pod(cluster: &Cluster)
             now.len() == 3 && now.iter().all(|pid| !daemons.contains(pid))
         });
         cluster.wait("the workers", PATIENCE, || nodes_ready() && fingerprints(cluster) == before);
+    } else {
+        testkit::skip("workers: a restart of containerd", "needs the containerd runtime");
     }
     // Its Node is deleted while the worker lives: it is registered anew.
     let uid = || cluster.json(&["get", "node", "worker-1"])["metadata"]["uid"].clone();
@@ -200,6 +202,8 @@ fn failing_probes_restart_and_show(cluster: &Cluster) {
         // A pod's port is its own: no other process of this machine has it.
         pod(cluster, "http", "echo hi > /tmp/index.html; httpd -f -p 8080 -h /tmp", tcp);
         cluster.wait("the port to answer", PATIENCE, || is_ready(&get(cluster, "http")));
+    } else {
+        testkit::skip("workers: a TCP probe", "needs the containerd runtime");
     }
     cluster.wait("the restart", Duration::from_secs(60), || restarts(&get(cluster, "live")) >= 1);
     let events = cluster.ok(&["describe", "pod", "live"]);

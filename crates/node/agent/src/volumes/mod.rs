@@ -23,14 +23,12 @@ use crate::assigned::Pods;
 use crate::assigned::sources::{Missing, Sources, entries};
 use crate::connection::Up;
 use crate::connection::events::Events;
-use crate::network::feed::Feed;
 use crate::volumes::kubelet_layout::Layout;
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use crate::{Base, Options, Worlds};
 use objects::views::Volume;
 use objects::{Quantity, Timestamp, Value, ValueExt};
-use parking_lot::Mutex;
 use plugins::KUBELET_DIR;
 use runtime::{Mount, Propagation};
 use std::collections::BTreeMap;
@@ -46,7 +44,6 @@ pub(crate) struct State {
     worlds: Worlds,
     events: Events,
     up: Up,
-    feed: Arc<Mutex<Feed>>,
     pub(crate) jobs: jobs::masters::Jobs,
     pub(crate) volume_calls: calls::Calls,
     pub(crate) paused: Arc<copies::Paused>,
@@ -56,9 +53,8 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up, feed: Arc<Mutex<Feed>>) -> State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up) -> State {
         State {
-            feed,
             jobs: jobs::masters::Jobs::default(),
             volume_calls: calls::Calls::default(),
             paused: Arc::default(),
@@ -619,7 +615,7 @@ mod tests {
     #[test]
     fn secrets_lie_in_memory_and_leave_nothing_mounted() {
         if !nix::unistd::geteuid().is_root() {
-            return;
+            return testkit::skip("secrets_lie_in_memory_and_leave_nothing_mounted", "needs root");
         }
         let dir = tempfile::tempdir().unwrap();
         let pod = json!({"metadata": {"name": "p"}, "spec": {"securityContext": {"fsGroup": 4321}, "volumes": [
