@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+/// Without a seed, `balsa chaos run` draws a random schedule.
+const SEED: &str = "7";
+
 fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-configs/chaos").join(name)
 }
@@ -75,7 +78,7 @@ fn text(bytes: &[u8]) -> String {
 
 fn chaos(cluster: &Cluster, scenario: &Path, report: &Path) -> Output {
     let (scenario, report) = (scenario.to_string_lossy(), report.to_string_lossy());
-    cluster.run(&["chaos", "run", &scenario, "--seed", "7", "--report", &report, "-o", "json"])
+    cluster.run(&["chaos", "run", &scenario, "--seed", SEED, "--report", &report, "-o", "json"])
 }
 
 /// Runs a scenario that must end clean, and returns its report.
@@ -195,7 +198,7 @@ fn masters_are_harmed_by_commands_that_do_it() {
         let commands = dir.path().join("commands.yaml");
         std::fs::write(&commands, json!({"kill": kill, "start": start}).to_string()).unwrap();
         let output = Command::new(crate::cluster::binary())
-            .args(["chaos", "run"])
+            .args(["chaos", "run", "--seed", SEED])
             .arg(&scenario)
             .arg("--kubeconfig")
             .arg(cluster.dir.join("kubeconfig"))
@@ -291,7 +294,7 @@ fn what_cannot_be_done_is_refused_before_anything_starts() {
     let commands = dir.path().join("commands.yaml");
     std::fs::write(&commands, "{kill: 'true', start: 'true'}").unwrap();
     let output = Command::new(crate::cluster::binary())
-        .args(["chaos", "run"])
+        .args(["chaos", "run", "--seed", SEED])
         .arg(shipped("leader-kill.yaml"))
         .args(["--kubeconfig"])
         .arg(kubeconfig)
@@ -316,7 +319,12 @@ fn an_interrupted_run_heals_what_it_harmed() {
         "name: x\nduration: 10m\nfaults: [{fault: kill, target: leader, every: 9m, first: 100ms, for: 9m}]";
     std::fs::write(&scenario, text_of_it).unwrap();
     let mut run = Command::new(crate::cluster::binary());
-    run.args(["chaos", "run"]).arg(&scenario).arg("--report").arg(&report).arg("--dir").arg(&cluster.dir);
+    run.args(["chaos", "run", "--seed", SEED])
+        .arg(&scenario)
+        .arg("--report")
+        .arg(&report)
+        .arg("--dir")
+        .arg(&cluster.dir);
     let mut running = run.stderr(Stdio::piped()).spawn().unwrap();
     let states = || cluster.json(&["dev", "status"])["processes"].clone();
     let n_down = || states().as_object().unwrap().values().filter(|state| **state == "down").count();
@@ -349,7 +357,11 @@ fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
     let (dir, temp) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let report = dir.path().join("report");
     let mut run = Command::new(crate::cluster::binary());
-    run.args(["chaos", "run"]).arg(shipped("leader-kill.yaml")).arg("--report").arg(&report).env("TMPDIR", temp.path());
+    run.args(["chaos", "run", "--seed", SEED])
+        .arg(shipped("leader-kill.yaml"))
+        .arg("--report")
+        .arg(&report)
+        .env("TMPDIR", temp.path());
     let mut running = run.spawn().unwrap();
     let made = || std::fs::read_dir(temp.path()).unwrap().flatten().map(|entry| entry.path()).next();
     let is_made = || made().is_some_and(|made| made.join("topology.json").exists());
@@ -377,7 +389,11 @@ fn the_demo_application_survives_kills_and_a_drain() {
     let text = text.replace("faults:", drain).replace("limits: {failedRequests: 0}", "");
     std::fs::write(&scenario, text).unwrap();
     let mut command = Command::new(crate::cluster::binary());
-    let output = command.args(["chaos", "run", "-o", "json", "--report"]).args([&report, &scenario]).output().unwrap();
+    let output = command
+        .args(["chaos", "run", "--seed", SEED, "-o", "json", "--report"])
+        .args([&report, &scenario])
+        .output()
+        .unwrap();
     assert!(
         output.status.success(),
         "{}{}",
@@ -416,7 +432,11 @@ fn a_hostile_tenant_does_not_disturb_the_demo_application() {
     )
     .unwrap();
     let mut command = Command::new(crate::cluster::binary());
-    let output = command.args(["chaos", "run", "-o", "json", "--report"]).args([&report, &scenario]).output().unwrap();
+    let output = command
+        .args(["chaos", "run", "--seed", SEED, "-o", "json", "--report"])
+        .args([&report, &scenario])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(result["probes"][0]["requests"].as_u64() > Some(200), "{result}");

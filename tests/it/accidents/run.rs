@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// No case of the sample starts later, so that it ends within five minutes.
 const SAMPLE_FOR: Duration = Duration::from_secs(200);
-const SAMPLE_SEED: u64 = 1_798_923_583;
 const FAKETIME: &str = r#"FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 \
     NO_FAKE_STAT=1 LD_PRELOAD="$PWD/monotonic.so $(echo /usr/lib/*/faketime/libfaketimeMT.so.1)""#;
 /// While jemalloc starts, it reads a monotonic clock and creates a condition variable. libfaketime intercepts both and
@@ -251,9 +250,7 @@ fn members_recover_or_name_the_remedy() {
     cases.retain(|case| filter.as_ref().is_none_or(|texts| texts.split(',').any(|text| case.name().contains(text))));
     assert!(!cases.is_empty(), "BALSA_ACCIDENTS selects no case");
     if is_sample {
-        let seed = std::env::var("BALSA_SEED").map_or(SAMPLE_SEED, |seed| seed.parse().unwrap());
-        println!("BALSA_SEED={seed}");
-        let mut rng = stdx::Rng::new(seed);
+        let mut rng = stdx::Rng::new(testkit::seed());
         cases.sort_by_cached_key(|_| rng.next_u64());
     }
     let (started, mut failed) = (Instant::now(), Vec::new());

@@ -1,6 +1,6 @@
 //! Interrupts the steps of volume operations on a real worker, with real disks and restic.
 //!
-//! `BALSA_SEED` repeats a sample. `BALSA_INTERRUPTIONS` is its size, or a text that the names of the cases must contain.
+//! `BALSA_SEED` selects a sample. `BALSA_INTERRUPTIONS` is its size, or a text that the names of the cases must contain.
 
 use super::Lab;
 use super::driver::{Driver, NAME};
@@ -417,9 +417,7 @@ pub(super) fn a_sample_passes(cluster: &Cluster) {
     let bench = Bench { cluster, store: Server::start(cluster), faults: faults.path().into() };
     bench.set_up();
 
-    let fresh = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let seed = std::env::var("BALSA_SEED").map_or_else(|_| fresh(), |seed| seed.parse().unwrap());
-    println!("BALSA_SEED={seed}");
+    let seed = testkit::seed();
     let (mut rng, mut cases) = (stdx::Rng::new(seed), cases());
     let asked = std::env::var("BALSA_INTERRUPTIONS").unwrap_or_else(|_| N_DEFAULT.to_string());
     let n = asked.parse().unwrap_or_else(|_| {

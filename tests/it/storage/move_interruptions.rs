@@ -1,6 +1,6 @@
 //! Interrupts the steps of moves on real workers, while a pod writes to both volumes.
 //!
-//! `BALSA_SEED` repeats a sample. `BALSA_INTERRUPTIONS` is its size, or a text that the names of the cases must contain.
+//! `BALSA_SEED` selects a sample. `BALSA_INTERRUPTIONS` is its size, or a text that the names of the cases must contain.
 
 use super::Lab;
 use super::moves::{node_of, start_set, status, store};
@@ -273,9 +273,7 @@ fn a_sample_of_interrupted_moves_passes() {
     });
     let bench = Bench { cluster: &cluster, faults, disks, synced: Mutex::default() };
 
-    let fresh = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let seed = std::env::var("BALSA_SEED").map_or_else(|_| fresh(), |seed| seed.parse().unwrap());
-    println!("BALSA_SEED={seed}");
+    let seed = testkit::seed();
     let (mut rng, mut cases) = (stdx::Rng::new(seed), cases());
     let asked = std::env::var("BALSA_INTERRUPTIONS").unwrap_or_else(|_| N_DEFAULT.to_string());
     let n_cases = asked.parse().unwrap_or_else(|_| {

@@ -334,6 +334,6 @@ async fn generated_changes_arrive() {
 
 #[tokio::test]
 async fn fresh_seeds_of_changes_arrive() {
-    let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
+    let first = testkit::seed();
     check_seeds(first..first + 400).await;
 }

@@ -1,12 +1,13 @@
-//! An indexed Job whose pods fail at random, while leaders are killed.
+//! An indexed Job in which some pods fail, while leaders are killed.
 
 use super::{Cluster, PATIENCE, template};
 use serde_json::json;
 
 pub(super) fn counts_are_exact_across_leader_kills(cluster: &Cluster) {
     let (n, attempts) = (testkit::repetitions(40, 200), cluster.dir.join("attempts"));
-    let script =
-        "code=$(( $(od -An -N1 -tu1 /dev/urandom) < 26 )); echo $JOB_COMPLETION_INDEX $code >> /attempts; exit $code";
+    // Every tenth index fails once, and index 3 fails twice.
+    let script = r#"i=$JOB_COMPLETION_INDEX; earlier=$(grep -c "^$i " /attempts)
+        code=$(( earlier < (i % 10 == 3) + (i == 3) )); echo $i $code >> /attempts; exit $code"#;
     let mut pod = template("job", script);
     pod["spec"]["restartPolicy"] = "Never".into();
     pod["spec"]["volumes"] = json!([{"name": "attempts", "hostPath": {"path": attempts, "type": "File"}}]);

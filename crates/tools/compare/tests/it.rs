@@ -34,10 +34,11 @@ fn fresh_seeds_agree() {
     let (Ok(kubernetes), Ok(etcd)) = (std::env::var("BALSA_KUBERNETES"), std::env::var("BALSA_ETCD")) else {
         return testkit::skip("fresh_seeds_agree", "run `cargo xtask soak`, which installs Kubernetes");
     };
+    let seed = testkit::seed().to_string();
     let run = |part: &str| {
         // The last cases of the slower parts end about a minute later.
         let flags = ["--kubernetes", &kubernetes, "--etcd", &etcd, "--seconds", "420", "--shrink-seconds", "60"];
-        start(part, &flags).wait().unwrap().success()
+        start(part, &[&flags[..], &["--seed", &seed]].concat()).wait().unwrap().success()
     };
     let passed = Vec::from_iter(parts("fresh_seeds_agree").iter().map(|part| run(part)));
     assert!(!passed.contains(&false), "each difference is printed above, with its seed");

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Once;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use stdx::contain::{self, Unit};
 
 thread_local! {
@@ -50,10 +50,9 @@ fn run(name: &str, fixed: Range<u64>, generate: fn(u64)) {
         }));
     });
     let variable = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("it is a number"));
-    let fresh = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() * 1_000_000;
     let (seeds, time) = match (variable("BALSA_FUZZ_SEED"), variable("BALSA_FUZZ_SECONDS")) {
         (Some(seed), _) => (seed..seed + 1, Duration::MAX),
-        (None, Some(seconds)) => (fresh..u64::MAX, Duration::from_secs(seconds)),
+        (None, Some(seconds)) => (testkit::seed()..u64::MAX, Duration::from_secs(seconds)),
         (None, None) => (fixed, Duration::MAX),
     };
     let (started, mut n_run) = (Instant::now(), 0);

@@ -4,7 +4,6 @@ use sim::{Batch, Twin, catch, noticed, points};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The seeds of the gate, whose simulator is not optimized.
 const GATE_SEEDS: [u64; 4] = [1, 2, 3, 4];
@@ -60,8 +59,7 @@ fn the_fixed_seeds_pass_reach_the_failpoints_and_are_the_same_when_played_again(
 
 #[test]
 fn fresh_seeds_pass() {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970");
-    let first = now.as_secs() * 1_000;
+    let first = testkit::seed();
     let n_fresh = if is_soak() { N_FRESH } else { N_SHORT };
     say(format_args!("sim plays seeds {first}..={}", first + n_fresh - 1));
     let batch = batch(first..first + n_fresh, None);

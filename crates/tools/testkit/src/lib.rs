@@ -47,6 +47,15 @@ pub fn is_soak() -> bool {
     std::env::var_os("BALSA_SOAK").is_some_and(|value| value == "1")
 }
 
+/// The seed of a test that draws its cases: `BALSA_SEED`, or else a fixed one, so that every run of a tier is the same.
+/// `cargo xtask soak` sets a new one. This function prints it.
+pub fn seed() -> u64 {
+    const FIXED: u64 = 1_798_923_583;
+    let seed = std::env::var("BALSA_SEED").map_or(FIXED, |text| text.parse().expect("BALSA_SEED is a number"));
+    println!("BALSA_SEED={seed}");
+    seed
+}
+
 /// Returns `soak` in a soak run and `short` otherwise.
 pub fn repetitions<T>(short: T, soak: T) -> T {
     if is_soak() { soak } else { short }

@@ -86,10 +86,6 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn first_seed() -> u64 {
-    variable("BALSA_SEED").unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().unwrap().as_secs())
-}
-
 #[test]
 fn a_sample_of_edits_leaves_no_project_worse() {
     check_on_clusters("a_sample_of_edits_leaves_no_project_worse", [2, 3], 6);
@@ -97,7 +93,7 @@ fn a_sample_of_edits_leaves_no_project_worse() {
 
 #[test]
 fn fresh_seeds_leave_no_real_project_worse() {
-    let seed = first_seed();
+    let seed = testkit::seed();
     check_on_clusters(
         "fresh_seeds_leave_no_real_project_worse",
         [seed, seed + 1],
@@ -111,7 +107,7 @@ fn fresh_seeds_expect_what_docker_compose_does() {
     if !testkit::wanted(TEST) {
         return;
     }
-    for seed in (first_seed()..).take(variable("BALSA_SEQUENCES").unwrap_or(20)) {
+    for seed in (testkit::seed()..).take(variable("BALSA_SEQUENCES").unwrap_or(20)) {
         let Some(mut world) = OnDocker::start(TEST) else { return };
         check(seed, variable("BALSA_STEPS").unwrap_or(6), Setting { has_pool: false, is_docker: true }, &mut world);
     }

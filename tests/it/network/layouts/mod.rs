@@ -35,7 +35,7 @@ fn a_sample_of_layouts_works() {
 fn fresh_seeds_give_working_networks() {
     let layouts = match std::env::var("BALSA_LAYOUTS") {
         Err(_) => {
-            let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+            let first = testkit::seed();
             (first..first + 10).map(Layout::seeded).collect()
         }
         Ok(text) => match text.split_once("..") {

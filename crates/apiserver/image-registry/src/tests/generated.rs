@@ -151,6 +151,6 @@ fn no_tag_loses_a_layer_and_nothing_else_stays() {
 
 #[test]
 fn fresh_seeds_lose_no_layer() {
-    let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let first = testkit::seed();
     (first..first + 12).for_each(run);
 }

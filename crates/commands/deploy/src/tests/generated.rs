@@ -38,7 +38,7 @@ fn a_sample_of_sequences_leaves_no_project_worse() {
 /// `BALSA_SEED` repeats a run, and `BALSA_SEQUENCES` sets its length.
 #[test]
 fn fresh_seeds_leave_no_project_worse() {
-    let first = std::env::var("BALSA_SEED").map_or_else(|_| cli_support::seed() >> 20, |seed| seed.parse().unwrap());
+    let first = testkit::seed();
     check((first..).take(std::env::var("BALSA_SEQUENCES").map_or(500, |n| n.parse().unwrap())));
 }
 

@@ -49,7 +49,7 @@ fn after_any_fault_the_best_path_returns_and_idle_peers_send_nothing() {
 
 #[test]
 fn fresh_seeds_find_the_best_path() {
-    let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 10_000;
+    let first = testkit::seed();
     (first..first + 1_000).for_each(check_faults);
 }
 
