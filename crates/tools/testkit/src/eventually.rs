@@ -1,7 +1,7 @@
 //! Repeats an observation of a changing system until it holds.
 
 use std::cell::{Cell, RefCell};
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::time::Duration;
@@ -56,12 +56,27 @@ impl<T, E: Display> Observation for Result<T, E> {
 
 /// Repeats the whole observation until it succeeds, and returns its value. A failed assertion in it counts as an error.
 /// After two minutes, this panics with the last error.
+///
+/// A retry would hide the failure of a safety check, such as for lost data. Return what was seen, and assert afterwards.
 #[track_caller]
 pub fn eventually<O: Observation>(what: &str, observe: impl FnMut() -> O) -> O::Value {
     match within(TIMEOUT, observe) {
         Ok(value) => value,
         Err(error) => panic!("timed out after {TIMEOUT:?} waiting for {what}: {error}"),
     }
+}
+
+/// Prints the text on failure, which `assert!` does not.
+#[track_caller]
+pub fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}
+
+/// Prints the items on failure, which `assert!` does not.
+#[track_caller]
+pub fn assert_empty(items: impl IntoIterator<Item: Debug>) {
+    let items = Vec::from_iter(items);
+    assert!(items.is_empty(), "expected nothing, found {items:?}");
 }
 
 fn within<O: Observation>(timeout: Duration, mut observe: impl FnMut() -> O) -> Result<O::Value, String> {

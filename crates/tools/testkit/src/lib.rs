@@ -7,7 +7,7 @@ mod logs;
 mod shown;
 
 pub use driver::{balsa, holds_within, output, poll, run};
-pub use eventually::{Observation, eventually};
+pub use eventually::{Observation, assert_contains, assert_empty, eventually};
 pub use logs::{copy_logs, keep_logs_on_failure};
 pub use shown::missing_line;
 use std::io::Write;
