@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use testkit::eventually;
 
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
@@ -171,12 +172,12 @@ impl Cluster {
 
     /// Waits until this many processes of the tests' pods run on this machine; tells where they belong if not.
     pub(crate) fn wait_for_processes(&self, n: usize, after: &str) {
-        let (patience, sleeping) = (Duration::from_secs(40), || processes(&["sleep", &mark()]));
-        if !testkit::holds_within(patience, PAUSE, || sleeping().len() == n) {
-            let group = |pid: String| (std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default(), pid);
-            let belong = Vec::from_iter(sleeping().into_iter().map(group));
-            panic!("waited {patience:?} in vain for {n} processes after {after}; there are {belong:#?}");
-        }
+        let cgroup = |pid: &String| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+        eventually(&format!("{n} processes after {after}"), || {
+            let sleeping = processes(&["sleep", &mark()]);
+            let cgroups = Vec::from_iter(sleeping.iter().map(|pid| (pid, cgroup(pid))));
+            assert_eq!(sleeping.len(), n, "{cgroups:#?}");
+        });
     }
 
     /// Processes whose command line names this cluster's folder.
@@ -222,6 +223,9 @@ impl Drop for Cluster {
     /// A test that held must leave nothing that runs; one that failed says enough already.
     fn drop(&mut self) {
         testkit::keep_logs_on_failure(&self.dir);
+        if std::thread::panicking() {
+            eprintln!("== the events\n{}", String::from_utf8_lossy(&self.run(&["get", "events"]).stdout));
+        }
         let panics = self.contained_panics();
         let down = self.run(&["dev", "down"]);
         if !std::thread::panicking() {

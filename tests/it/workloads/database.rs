@@ -1,7 +1,8 @@
 //! Debian's PostgreSQL as a StatefulSet on the built-in storage class.
 
-use super::{Cluster, PATIENCE, node_of, template};
+use super::{Cluster, node_of, template};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 pub(crate) const IMAGE: &str = "registry.local/postgresql:1";
 /// `fsGroup` leaves the data directory with more rights than PostgreSQL accepts.
@@ -72,9 +73,7 @@ pub(super) fn committed_rows_survive(cluster: &Cluster) {
     };
     let mut expected = Vec::new();
     let mut commit = |row: &'static str| {
-        cluster.wait("the database", PATIENCE, || {
-            sql("create table if not exists events (id serial, what text)").status.success()
-        });
+        eventually("the database", || sql("create table if not exists events (id serial, what text)").status.success());
         expected.push(row);
         assert!(sql(&format!("insert into events (what) values ('{row}')")).status.success());
         assert_eq!(
@@ -101,9 +100,9 @@ pub(super) fn committed_rows_survive(cluster: &Cluster) {
     let directory =
         cluster.dir.join("nodes").join(node_of(&first)).join("data/persistent").join(volume.as_str().unwrap());
     cluster.ok(&["delete", "statefulset/db", "pod/psql"]);
-    cluster.until("pod", "db-0", Value::is_null);
+    eventually("the pod to be deleted", || cluster.object_if("pod", "db-0", Value::is_null));
     assert!(directory.join("pg/PG_VERSION").exists(), "the claim outlives its StatefulSet");
     cluster.ok(&["delete", "pvc", "data-db-0"]);
-    cluster.until("pv", volume.as_str().unwrap(), Value::is_null);
+    eventually("the volume to be deleted", || cluster.object_if("pv", volume.as_str().unwrap(), Value::is_null));
     assert!(!directory.exists());
 }

@@ -1,7 +1,8 @@
 //! An indexed Job in which some pods fail, while leaders are killed.
 
-use super::{Cluster, PATIENCE, template};
+use super::{Cluster, template};
 use serde_json::json;
+use testkit::eventually;
 
 pub(super) fn counts_are_exact_across_leader_kills(cluster: &Cluster) {
     let (n, attempts) = (testkit::repetitions(40, 200), cluster.dir.join("attempts"));
@@ -15,10 +16,12 @@ pub(super) fn counts_are_exact_across_leader_kills(cluster: &Cluster) {
     std::fs::write(&attempts, "").unwrap();
     cluster.put("Job", "indexed", json!({"spec": {"completionMode": "Indexed", "completions": n, "parallelism": 6, "backoffLimitPerIndex": 10, "template": pod}}));
     for quarter in 1..4 {
-        cluster.until("job", "indexed", |job| job["status"]["succeeded"].as_u64() >= Some(n * quarter / 4));
+        eventually("a quarter of the Job", || {
+            cluster.object_if("job", "indexed", |job| job["status"]["succeeded"].as_u64() >= Some(n * quarter / 4))
+        });
         cluster.replace_leader();
     }
-    cluster.wait("the Job", 3 * PATIENCE, || cluster.object("job", "indexed")["status"]["completionTime"].is_string());
+    eventually("the Job", || cluster.object("job", "indexed")["status"]["completionTime"].is_string());
     let (status, lines) =
         (cluster.object("job", "indexed")["status"].take(), std::fs::read_to_string(&attempts).unwrap());
     let mut succeeded: Vec<u64> = lines.lines().filter_map(|line| line.strip_suffix(" 0")?.parse().ok()).collect();

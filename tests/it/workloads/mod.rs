@@ -9,6 +9,7 @@ mod rollouts;
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
 use std::time::Duration;
+use testkit::eventually;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -46,6 +47,17 @@ impl Cluster {
         serde_json::from_value(self.json(&["get", kind, "-l", selector])["items"].take()).unwrap()
     }
 
+    /// An observation: the object if it satisfies the condition, or else an error that shows it.
+    pub(crate) fn object_if(
+        &self,
+        kind: &str,
+        name: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Result<Value, String> {
+        let object = self.object(kind, name);
+        if condition(&object) { Ok(object) } else { Err(format!("{kind} {name} is {object:#}")) }
+    }
+
     pub(crate) fn until(&self, kind: &str, name: &str, is_done: impl Fn(&Value) -> bool) -> Value {
         let found = testkit::poll(PATIENCE, Duration::from_millis(200), || {
             let object = self.object(kind, name);
@@ -58,17 +70,24 @@ impl Cluster {
 
     /// Waits for a ready pod of this name that is not `earlier`.
     pub(crate) fn ready(&self, name: &str, earlier: &Value) -> Value {
-        self.until("pod", name, |pod| {
-            pod["status"]["containerStatuses"][0]["ready"] == true
-                && pod["metadata"]["deletionTimestamp"].is_null()
-                && pod["metadata"]["uid"] != earlier["metadata"]["uid"]
+        eventually("a ready pod", || {
+            self.object_if("pod", name, |pod| {
+                pod["status"]["containerStatuses"][0]["ready"] == true
+                    && pod["metadata"]["deletionTimestamp"].is_null()
+                    && pod["metadata"]["uid"] != earlier["metadata"]["uid"]
+            })
         })
+    }
+
+    /// Waits for a leader other than `old`, and returns it.
+    pub(crate) fn next_leader(&self, old: &str) -> String {
+        eventually("a new leader", || Some(self.leader()).filter(|leader| !leader.is_empty() && leader != old))
     }
 
     pub(crate) fn replace_leader(&self) {
         let old = self.leader();
         self.dev(&["kill", &old]);
-        self.wait("a new leader", PATIENCE, || ![old.as_str(), ""].contains(&self.leader().as_str()));
+        self.next_leader(&old);
         self.dev(&["start", &old]);
     }
 }

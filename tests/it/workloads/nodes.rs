@@ -2,9 +2,10 @@
 
 use super::{Cluster, template};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 fn evicted(cluster: &Cluster, name: &str) -> String {
-    let pod = cluster.until("pod", name, |pod| pod["status"]["phase"] == "Failed");
+    let pod = eventually("the eviction", || cluster.object_if("pod", name, |pod| pod["status"]["phase"] == "Failed"));
     assert_eq!(pod["status"]["reason"], "Evicted");
     pod["status"]["message"].as_str().unwrap().into()
 }
@@ -37,8 +38,10 @@ pub(super) fn disk_pressure_evicts_pods(cluster: &Cluster) {
     cluster.dev(&["kill", "worker-2"]);
     cluster.dev(&["start", "worker-2"]);
     assert!(evicted(cluster, "ordinary").starts_with("The node was low on resource: ephemeral-storage"));
-    cluster.until("node", "worker-2", |node| {
-        node["spec"]["taints"].to_string().contains("node.kubernetes.io/disk-pressure")
+    eventually("the taint", || {
+        cluster.object_if("node", "worker-2", |node| {
+            node["spec"]["taints"].to_string().contains("node.kubernetes.io/disk-pressure")
+        })
     });
     assert_eq!(cluster.object("pod", "critical")["status"]["phase"], "Running");
 }

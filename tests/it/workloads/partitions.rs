@@ -1,9 +1,9 @@
 //! StatefulSets on a worker that is cut off from the masters.
 
-use super::{Cluster, PATIENCE, node_of, template};
+use super::{Cluster, node_of, template};
 use crate::cluster::{mark, processes};
 use serde_json::{Value, json};
-use std::time::Instant;
+use testkit::eventually;
 
 /// The number of live pods of a set, counted among the processes of the machine.
 fn n_live(set: &str) -> usize {
@@ -24,9 +24,10 @@ pub(super) fn an_ordinal_never_has_two_live_pods(cluster: &Cluster) {
     assert_eq!([node_of(&plain), node_of(&fenced)], ["worker-1"; 2]);
     let watch_until = |is_done: &(dyn Fn() + Sync)| {
         std::thread::scope(|scope| {
-            let (waiting, started) = (scope.spawn(is_done), Instant::now());
-            while !waiting.is_finished() && started.elapsed() < PATIENCE {
+            let waiting = scope.spawn(is_done);
+            while !waiting.is_finished() {
                 assert!(n_live("plain") <= 1 && n_live("fenced") <= 1, "two pods of one ordinal are alive");
+                // The interval between two samples.
                 std::thread::sleep(std::time::Duration::from_millis(20));
             }
         });
@@ -41,5 +42,5 @@ pub(super) fn an_ordinal_never_has_two_live_pods(cluster: &Cluster) {
     cluster.dev(&["heal"]);
     watch_until(&|| drop(cluster.ready("plain-0", &plain)));
     cluster.ok(&["delete", "statefulset", "plain", "fenced"]);
-    cluster.wait("the pods to stop", PATIENCE, || n_live("plain") + n_live("fenced") == 0);
+    eventually("the pods to stop", || assert_eq!(n_live("plain") + n_live("fenced"), 0));
 }

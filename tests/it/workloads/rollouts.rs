@@ -1,7 +1,8 @@
 //! Automatic rollback under load, a canary, and a rollout on a configuration change.
 
-use super::{Cluster, PATIENCE, template};
+use super::{Cluster, template};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 const SERVER: &str = "mkdir /www; echo $VERSION > /www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait";
 
@@ -41,8 +42,11 @@ pub(super) fn bad_revisions_are_rolled_back_without_a_failed_request(cluster: &C
         cluster.put("Deployment", "web", with(good.clone(), field, value));
         let status = cluster.run(&["rollout", "status", "web", "--timeout", "120"]);
         assert!(!status.status.success() && String::from_utf8_lossy(&status.stderr).contains(reason), "{status:?}");
-        let restored = cluster
-            .until("deployment", "web", |web| web["status"]["replicas"] == 2 && web["status"]["updatedReplicas"] == 2);
+        let restored = eventually("the rollback", || {
+            cluster.object_if("deployment", "web", |web| {
+                web["status"]["replicas"] == 2 && web["status"]["updatedReplicas"] == 2
+            })
+        });
         assert_eq!(
             restored["spec"]["template"]["spec"]["containers"][0][field],
             good["spec"]["template"]["spec"]["containers"][0][field]
@@ -69,7 +73,7 @@ pub(super) fn a_canary_and_a_configuration_change_roll_out(cluster: &Cluster) {
         assert!(
             follow(cluster, "canary").contains(&format!("({percent}): waiting for `balsa rollout promote canary`"))
         );
-        cluster.wait(percent, PATIENCE, || (n_at("canary", "1"), n_at("canary", "2")) == (10 - n_new, n_new));
+        eventually(percent, || assert_eq!((n_at("canary", "1"), n_at("canary", "2")), (10 - n_new, n_new)));
         cluster.ok(&["rollout", "promote", "canary"]);
     }
     assert!(follow(cluster, "canary").ends_with("Revision 2 is fully rolled out\n"));
@@ -90,9 +94,8 @@ pub(super) fn a_canary_and_a_configuration_change_roll_out(cluster: &Cluster) {
                 .stdout
                 .starts_with(version.as_bytes())
         };
-        cluster.wait(
+        eventually(
             "the new configuration",
-            PATIENCE,
             || matches!(&cluster.items("pods", "app=configured")[..], [pod] if serves(pod)),
         );
     }
