@@ -4,16 +4,14 @@ use super::gateway::{self, API};
 use super::http::Request;
 use super::ingress::{certificate, ingress, rule};
 use super::lab::{Family, Lab, items, object, service};
-use super::probe::{PATIENCE, eventually};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
+use testkit::eventually;
 
 /// A certificate is renewed after two thirds of this.
 const VALIDITY_S: u64 = 18;
-const RENEWAL_PATIENCE: Duration = Duration::from_secs(40);
 
 struct Running(Child);
 
@@ -77,7 +75,7 @@ impl Pebble {
         pebble.args(["-config=config", &format!("-dnsserver={dns}")]).current_dir(&files);
         pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")]);
         let processes = [start(&mut resolver), start(&mut pebble)];
-        let root = eventually(PATIENCE, || {
+        let root = eventually("Pebble's root certificate", || {
             let mut curl = Command::new("curl");
             curl.args(["-fsS", "--noproxy", "*", "--cacert", "cert", &format!("https://{management}/roots/0")]);
             let output = curl.current_dir(&files).output().unwrap();
@@ -97,7 +95,7 @@ fn events(lab: &Lab, name: &str) -> String {
 }
 
 fn wait_for_event(lab: &Lab, name: &str, part: &str) -> String {
-    eventually(RENEWAL_PATIENCE, || {
+    eventually("an event", || {
         let events = events(lab, name);
         if events.contains(part) { Ok(events) } else { Err(format!("{name} has no event with {part}:\n{events}")) }
     })
@@ -158,7 +156,7 @@ pub(super) fn issued_and_renewed_across_a_leader_kill(lab: &Lab) {
         secured("acme-foreign", json!({"balsa.dev/acme": "true"})),
         secured("acme", json!({"balsa.dev/acme": "true", "nginx.ingress.kubernetes.io/force-ssl-redirect": "true"})),
     ]);
-    arrivals.recv_timeout(PATIENCE).expect("the CA checks the challenge");
+    eventually("the CA to check the challenge", || arrivals.try_recv());
     lab.cluster.dev(&["kill", &lab.cluster.leader()]);
     drop(release);
     let issued = wait_for_event(lab, "acme", "CertificateIssued");
@@ -167,10 +165,15 @@ pub(super) fn issued_and_renewed_across_a_leader_kill(lab: &Lab) {
 
     let chain = || lab.get("secret", "acme")["data"]["tls.crt"].take();
     let first = chain();
-    let second = eventually(RENEWAL_PATIENCE, || {
-        get("acme.test").send(&client, (node, 443).into()).expect("the certificate never expires");
-        Some(chain()).filter(|chain| *chain != first).ok_or_else(|| events(lab, "acme"))
+    let (response, second) = eventually("the renewal", || {
+        let response = get("acme.test").send(&client, (node, 443).into());
+        if response.is_err() {
+            return Ok((response, first.clone()));
+        }
+        let second = chain();
+        if second == first { Err(events(lab, "acme")) } else { Ok((response, second)) }
     });
+    response.expect("the certificate never expires");
     drop(pebble);
     wait_for_event(lab, "acme", "CertificateFailed");
     assert_eq!(chain(), second);
@@ -178,7 +181,7 @@ pub(super) fn issued_and_renewed_across_a_leader_kill(lab: &Lab) {
     assert_eq!(lab.get("secret", "acme-foreign"), foreign);
 
     lab.delete("ingress", "acme");
-    eventually(PATIENCE, || {
+    eventually("the order's Secret to be deleted", || {
         let secrets = lab.cluster.ok(&["get", "secrets", "-n", "kube-system"]);
         if secrets.contains("balsa-acme-order-") { Err(secrets) } else { Ok(()) }
     });

@@ -3,9 +3,8 @@
 use super::http::Request;
 use super::ingress::{ingress, rule};
 use super::lab::{Family, Lab, items, object, service};
-use super::probe::{PATIENCE, eventually};
 use serde_json::{Value, json};
-use std::time::Duration;
+use testkit::eventually;
 
 fn deployment(lab: &Lab, version: &str) -> Value {
     let (labels, pod) = (json!({"app": "canary"}), lab.pod(version, 1, json!({})));
@@ -33,12 +32,12 @@ pub(super) fn weights_and_errors(lab: &Lab) {
     wait_for("WaitingForPromotion");
     let (client, proxy) = (lab.outside(), (lab.node_ip(2, Family::V4), 80).into());
     let send = |path| Request::get("canary.test", path).send(&client, proxy);
-    eventually(PATIENCE, || if send("/")?.body["pod"] == "new" { Ok(()) } else { Err("only old pods respond".into()) });
+    eventually("a response of the new pod", || assert_eq!(send("/").unwrap().body["pod"], "new"));
     let n_new = (0..400).filter(|_| send("/").unwrap().body["pod"] == "new").count();
     assert!((12..=75).contains(&n_new), "{n_new} of 400");
     assert_eq!(reason(&lab.get("deployment", "canary")), "WaitingForPromotion");
 
-    let rolled_back = eventually(Duration::from_secs(60), || {
+    let rolled_back = eventually("the rollback", || {
         (0..100).for_each(|_| drop(send("/fail/new")));
         let deployment = lab.get("deployment", "canary");
         if reason(&deployment) == "RolledBack" { Ok(deployment) } else { Err(deployment["status"].to_string()) }

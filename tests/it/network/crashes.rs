@@ -7,14 +7,19 @@ use super::http::Request;
 use super::ingress::{ingress, rule};
 use super::lab::{Family, Lab, WEB, balancer_ips, cluster_ips};
 use super::load_balancers::{announcer, balance};
-use super::probe::{Client, PATIENCE, check, check_now, echo, eventually, get};
+use super::probe::{Client, check, check_now, echo, get};
 use serde_json::{Value, json};
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
+use testkit::eventually;
 
 /// Longer than a worker takes to probe a node that it has begun to use, or to suspect one.
 const SETTLE: Duration = Duration::from_millis(1_500);
+/// A client waits this long for the repetitions of its SYN, and for the reply.
+const REQUEST_MAX: Duration = Duration::from_secs(20);
+/// An idle connection to a crashed host is reset within this time.
+const RESET_MAX: Duration = Duration::from_secs(40);
 /// Without steering, one of so many connections goes to the dead pod in all but one of a million runs.
 const CONNECTIONS: usize = 20;
 
@@ -36,9 +41,9 @@ pub(super) fn on_the_encrypted_network(lab: &Lab) {
 
 /// The pod that replies to a client which waits for the repetitions of its SYN.
 fn patient_request(client: &Client, to: SocketAddr) -> Result<Value, String> {
-    let stream = client.enter(|| TcpStream::connect_timeout(&to, PATIENCE));
+    let stream = client.enter(|| TcpStream::connect_timeout(&to, REQUEST_MAX));
     let reply = stream.and_then(|stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(REQUEST_MAX))?;
         get(stream, "steered.test")
     });
     reply.map(|mut reply| reply["pod"].take()).map_err(|error| format!("{} -> {to}: {error}", client.name))
@@ -55,12 +60,12 @@ fn workers_steer_without_a_master(lab: &Lab) {
         Vec::from_iter(ips.iter().flat_map(|ip| client.both(*ip, [80, 80])).map(|one| one.reaches(pods)))
     };
     check("before the crash", &reach(WEB));
-    eventually(PATIENCE, || match Request::get("steered.test", "/").wait_for(&outside, proxy, 200) {
+    eventually("the proxy to use web-2", || match Request::get("steered.test", "/").wait_for(&outside, proxy, 200) {
         reply if reply["pod"] == "web-2" => Ok(()),
         reply => Err(format!("the proxy has not used web-2: {reply}")),
     });
     let open_to = |ip: IpAddr, port| {
-        eventually(PATIENCE, || client.connect((ip, port).into()).map_err(|error| error.to_string()))
+        eventually("a connection", || client.connect((ip, port).into()).map_err(|error| error.to_string()))
     };
     let idle = Vec::from_iter(only_web_2.iter().map(|ip| open_to(*ip, ECHO_PORT)));
     idle.iter().for_each(|stream| echo(stream, 10).unwrap());
@@ -92,7 +97,7 @@ fn workers_steer_without_a_master(lab: &Lab) {
 
     lab.cluster.dev(&["resume", "master-1"]);
     for mut stream in idle {
-        stream.set_read_timeout(Some(2 * PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(RESET_MAX)).unwrap();
         assert_eq!(stream.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset), "{stream:?}");
         assert!(lab.get("pod", "web-2")["metadata"]["deletionTimestamp"].is_string(), "reset before the eviction");
     }
@@ -116,7 +121,7 @@ pub(super) fn one_host_answers_for_a_pool_address(lab: &Lab) {
     lab.cluster.dev(&["pause", "master-1"]);
     lab.cluster.dev(&["heal"]);
     let address = Family::V4.pick(&ips);
-    eventually(PATIENCE, || {
+    eventually("one ARP reply", || {
         let replies = lab.shell("master-1", &format!("busybox arping -b -c 1 -w 1 -I eth0 {address} || true"));
         if replies.matches("reply from").count() == 1 { Ok(()) } else { Err(replies) }
     });

@@ -4,9 +4,10 @@
 
 use super::dns_wire::{UPSTREAM_ANSWER, query, reverse};
 use super::lab::{Family, Lab, NODE_DOMAIN, WEB, cluster_ips, merge, object};
-use super::probe::{Client, PATIENCE, eventually};
+use super::probe::Client;
 use serde_json::{Value, json};
 use std::net::IpAddr;
+use testkit::eventually;
 
 const ZONE: &str = "default.svc.cluster.local";
 
@@ -31,7 +32,7 @@ pub(super) fn server(lab: &Lab) -> IpAddr {
 
 /// Waits until each client gets the expected answers over UDP and TCP.
 pub(super) fn check_records(server: IpAddr, clients: &[Client], cases: &[Case]) {
-    eventually(PATIENCE, || {
+    eventually("the DNS records", || {
         for (client, is_tcp) in clients.iter().flat_map(|client| [(client, false), (client, true)]) {
             let wrong = |Case(ty, name, expected): &Case| match query(client, server, is_tcp, ty, name) {
                 Ok(answers) if answers == *expected => None,

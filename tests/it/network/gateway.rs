@@ -4,6 +4,7 @@ use super::http::Request;
 use super::ingress::certificate;
 use super::lab::{Lab, object, service};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 pub(super) const API: &str = "gateway.networking.k8s.io/v1";
 
@@ -61,7 +62,9 @@ pub(super) fn routes(lab: &Lab) {
     let gateway = lab.wait_for("gateway", "edge", "Programmed", |one| {
         one["status"]["conditions"][1]["status"] == "True" && one["status"]["listeners"][0]["attachedRoutes"] == 1
     });
-    assert_eq!(lab.get("httproute", "site")["status"]["parents"][0]["conditions"][1]["reason"], "BackendNotFound");
+    eventually("the status of the route", || {
+        assert_eq!(lab.get("httproute", "site")["status"]["parents"][0]["conditions"][1]["reason"], "BackendNotFound");
+    });
 
     let ip: std::net::IpAddr = gateway["status"]["addresses"][0]["value"].as_str().unwrap().parse().unwrap();
     let (client, plain, get) = (lab.outside(), (ip, 80).into(), |path| Request::get("gateway.test", path));

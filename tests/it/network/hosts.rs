@@ -1,11 +1,11 @@
 //! The pod network on real hosts: routes, host ports, foreign firewall rules and VXLAN.
 
 use super::lab::{Family, Lab, WEB, cluster_ips, has_condition, node_ports};
-use super::probe::{PATIENCE, Probe, check, check_now, check_within, eventually, round};
+use super::probe::{Probe, check, check_within};
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use testkit::binary;
+use testkit::{binary, eventually};
 
 /// A worker inspects its host every ten seconds. The rest is for a loaded machine.
 const REPAIR: Duration = Duration::from_secs(10 + 4);
@@ -45,7 +45,7 @@ pub(super) fn wait_for_routes(lab: &Lab, kind: &str) {
     for (worker, pod) in [("worker-1", "web-2"), ("worker-2", "web-1")] {
         let list = |script: &str| serde_json::from_str::<Vec<Value>>(&lab.shell(worker, script)).unwrap();
         for ip in lab.pod_ips(pod) {
-            eventually(PATIENCE, || {
+            eventually("the route", || {
                 let route = list(&format!("ip -json route get {ip}")).remove(0);
                 // The worker can delete the route's link between these two commands.
                 let links = list("ip -json -details link show");
@@ -64,7 +64,7 @@ pub(super) fn pod_to_pod(lab: &Lab) {
     // This machine has no route to the pods, so a connection to it must have the node's address.
     for family in &lab.families {
         let listener = std::net::TcpListener::bind((lab.outside_ip(*family), 0)).unwrap();
-        let _stream = eventually(PATIENCE, || {
+        let _stream = eventually("a connection to this machine", || {
             client.connect(listener.local_addr().unwrap()).map_err(|error| format!("leaving the cluster: {error}"))
         });
         assert_eq!(listener.accept().unwrap().1.ip(), lab.node_ip(3, *family));
@@ -112,8 +112,7 @@ pub(super) fn forward_policy_drop(lab: &Lab) {
         lab.shell(worker, &format!("nft 'add table {table}; add chain {table} {chain} {hook}'"));
     }
     let repaired = std::panic::catch_unwind(|| {
-        eventually(REPAIR, || round("a FORWARD policy of DROP", &probes));
-        check_now("a FORWARD policy of DROP (second round)", &probes);
+        check_within(REPAIR, "a FORWARD policy of DROP", &probes);
     });
     let listings = tables
         .map(|(worker, table, _)| lab.shell(worker, &format!("nft list table {table}; nft delete table {table}")));
@@ -155,7 +154,9 @@ pub(super) fn removed_routes_return_at_once(lab: &Lab) {
     assert!(before.contains(" via "), "{before}");
     for _ in 0..5 {
         lab.shell("worker-1", "ip route flush proto 98; ip -6 route flush proto 98");
-        eventually(REPAIR, || Some(routes()).filter(|now| *now != before).map_or(Ok(()), Err));
+        let flushed = std::time::Instant::now();
+        eventually("the routes", || assert_eq!(routes(), before));
+        assert!(flushed.elapsed() < REPAIR, "the routes returned only after {:?}", flushed.elapsed());
     }
     assert!(started.elapsed() < 2 * REPAIR, "the routes returned only with the periodic repair");
     check("the pod network", &mesh(lab));

@@ -1,6 +1,6 @@
 //! An HTTP client with a choice of version and TLS.
 
-use super::probe::{Client, PATIENCE, eventually};
+use super::probe::Client;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Bytes;
 use hyper::client::conn::{http1, http2};
@@ -11,6 +11,7 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use testkit::eventually;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 type Error = Box<dyn std::error::Error>;
@@ -53,7 +54,7 @@ impl<'a> Request<'a> {
 
     /// Repeats the request until the response has this status, and returns the body.
     pub(super) fn wait_for(&self, from: &Client, to: SocketAddr, status: u16) -> Value {
-        eventually(PATIENCE, || match self.send(from, to)? {
+        eventually("the response", || match self.send(from, to)? {
             response if response.status == status => Ok(response.body),
             response => Err(format!("{to} {}{}: expected {status}, got {response:?}", self.host, self.path)),
         })

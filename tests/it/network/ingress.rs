@@ -4,9 +4,9 @@
 
 use super::http::Request;
 use super::lab::{Lab, balancer_ips, object, service};
-use super::probe::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
+use testkit::eventually;
 
 pub(super) fn ingress(name: &str, spec: Value) -> Value {
     object("networking.k8s.io/v1", "Ingress", name, json!({"spec": spec}))
@@ -79,7 +79,7 @@ pub(super) fn rules(lab: &Lab) {
     let (outside, pod) = (lab.outside(), lab.in_pod("client-3"));
     let proxies = proxies(lab);
     for (client, ip) in proxies.iter().map(|ip| (&outside, *ip)).chain([(&pod, proxies[0]), (&pod, proxies[2])]) {
-        eventually(PATIENCE, || {
+        eventually("the Ingress rules", || {
             cases.iter().try_for_each(|(host, path, expected)| {
                 let response = Request::get(host, path).send(client, (ip, 80).into())?;
                 let is_right = match response.status {

@@ -2,10 +2,11 @@
 
 use super::fixture::{ECHO_PORT, LOOPBACK_PORT};
 use super::lab::{Lab, WEB, cluster_ips, has_condition, is_ready};
-use super::probe::{PATIENCE, check, echo, eventually, get};
+use super::probe::{check, echo, get};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
+use testkit::eventually;
 
 struct Kubectl<'a>(&'a Lab);
 
@@ -55,7 +56,7 @@ impl Kubectl<'_> {
             .args(ports.map(|port| format!(":{port}")))
             .env("KUBECTL_PORT_FORWARD_WEBSOCKETS", websockets.to_string());
         let running = Running(command.stdout(log.reopen().unwrap()).spawn().unwrap());
-        let addresses = eventually(PATIENCE, || {
+        let addresses = eventually("the forwarded ports", || {
             let text = std::fs::read_to_string(&log).unwrap();
             let address = |line: &str| line.strip_prefix("Forwarding from ")?.split_once(" -> ")?.0.parse().ok();
             let addresses: Vec<SocketAddr> = text.lines().filter_map(address).collect();
@@ -110,7 +111,8 @@ pub(super) fn proxy_subresources(lab: &Lab) {
         ("services/proxied:81", "web-2", 8082),
     ] {
         let reply: Value =
-            serde_json::from_str(&eventually(PATIENCE, || raw(&format!("{target}/proxy/a/b?c=d")))).unwrap();
+            serde_json::from_str(&eventually("the proxy subresource", || raw(&format!("{target}/proxy/a/b?c=d"))))
+                .unwrap();
         assert_eq!((&reply["pod"], &reply["port"]), (&json!(pod), &json!(port)), "{target}");
         let path = reply["path"].as_str().unwrap();
         // kubectl adds its timeout to the query.

@@ -2,15 +2,15 @@
 
 use super::dns_wire::Upstream;
 use super::fixture;
-use super::probe::{Client, PATIENCE, eventually};
+use super::probe::Client;
 use crate::cluster::Cluster;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 use tempfile::NamedTempFile;
+use testkit::eventually;
 
 pub(super) const IMAGE: &str = "registry.local/fixture:1";
 /// The pods that the label `app=web` selects, on worker-1 and worker-2.
@@ -19,8 +19,6 @@ pub(super) const WEB: &[&str] = &["web-1", "web-2"];
 pub(super) const NODE_DOMAIN: &str = "nodes.test";
 /// Identifies a pod's process among those of all clusters on this machine.
 const PROCESS_MARK: &str = "BALSA_FIXTURE_POD";
-/// Starting many containers at once takes long on a loaded machine.
-const POD_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Family {
@@ -107,7 +105,7 @@ impl Lab {
         };
         let client = |n: u8| self.pod(&format!("client-{n}"), n, json!({"role": "frontend"}));
         let pods = [web(1), web(2), client(1), client(*self.workers.last().unwrap())];
-        self.cluster.wait("the standing pods", POD_PATIENCE, || {
+        eventually("the standing pods", || {
             let stored = self.cluster.json(&["get", "pods"]);
             let find = |pod: &Value| items(&stored["items"]).iter().find(|one| name_of(one) == name_of(pod));
             let missing: Vec<Value> = pods.iter().filter(|pod| find(pod).is_none()).cloned().collect();
@@ -142,14 +140,14 @@ impl Lab {
     pub(super) fn delete(&self, kind: &str, name: &str) {
         let (namespace, name) = split(name);
         self.cluster.ok(&["delete", kind, name, "-n", namespace]);
-        self.cluster.wait(&format!("the deletion of {kind} {name}"), PATIENCE, || {
+        eventually(&format!("the deletion of {kind} {name}"), || {
             !self.cluster.run(&["get", kind, name, "-n", namespace]).status.success()
         });
     }
 
     /// Waits until an object satisfies `condition`, and returns it.
     pub(super) fn wait_for(&self, kind: &str, name: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        eventually(if kind == "pod" { POD_PATIENCE } else { PATIENCE }, || {
+        eventually(&format!("{kind} {name}"), || {
             let object = self.get(kind, name);
             if condition(&object) { Ok(object) } else { Err(format!("{kind} {name}: expected {what}, got {object}")) }
         })
@@ -182,7 +180,9 @@ impl Lab {
 
     fn wait_for_server(&self, name: &str) {
         let (client, address) = (self.in_pod(name), (std::net::Ipv4Addr::LOCALHOST, fixture::LOOPBACK_PORT).into());
-        eventually(PATIENCE, || client.connect(address).map_err(|error| format!("the server of {name}: {error}")));
+        eventually("the pod's server", || {
+            client.connect(address).map_err(|error| format!("the server of {name}: {error}"))
+        });
     }
 
     pub(super) fn exec(&self, pod: &str, script: &str) -> String {
@@ -238,7 +238,7 @@ impl Lab {
             read("cmdline").ends_with(b"::serve\0")
                 && read("environ").split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
         };
-        let process = eventually(PATIENCE, || {
+        let process = eventually("the server's process", || {
             let mut processes = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
             processes.find(is_server).ok_or_else(|| format!("pod {name} has no server process"))
         });

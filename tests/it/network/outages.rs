@@ -7,11 +7,12 @@ use super::http::Request;
 use super::ingress::{certificate, ingress, rule};
 use super::lab::{Family, Lab, WEB, addresses, balancer_ips, cluster_ips, items, object};
 use super::load_balancers::{announcer, balance};
-use super::probe::{PATIENCE, check, check_now, check_within, eventually};
+use super::probe::{check, check_now, check_within};
 use serde_json::json;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use testkit::eventually;
 
 pub(super) const PLANTED: &str = "connection:/planted-panic,connection:planted-panic";
 
@@ -32,7 +33,7 @@ pub(super) fn api_service_follows_the_masters(lab: &Lab) {
         // Clients verify the certificate against either name. A dead master among three would get one of these 24
         // requests in all but one of 16,000 runs.
         let hosts = ["kubernetes.default.svc", &api_text];
-        eventually(PATIENCE, || {
+        eventually("the live masters to serve the API's Service", || {
             (0..24).try_for_each(|i| {
                 let request = Request::get(hosts[i % 2], "/api/v1/namespaces/default");
                 let request = Request { ca: Some(&access.ca), identity: Some(&admin), ..request };
@@ -130,6 +131,7 @@ pub(super) fn a_worker_restarts_without_a_failed_request(lab: &Lab) {
         while !is_done.load(Ordering::Relaxed) {
             n_sent += 1;
             failures.extend(attempt().err());
+            // Paces the load.
             std::thread::sleep(Duration::from_millis(5));
         }
         assert!(n_sent > 10 && failures.is_empty(), "{} of {n_sent} failed: {:?}", failures.len(), failures.first());
@@ -151,6 +153,7 @@ pub(super) fn a_worker_restarts_without_a_failed_request(lab: &Lab) {
             for _ in 0..10 {
                 lab.cluster.dev(&["kill", "worker-1"]);
                 lab.cluster.dev(&["start", "worker-1"]);
+                // Each restart happens under load, and apart from the next.
                 std::thread::sleep(Duration::from_millis(500));
             }
         });
@@ -160,11 +163,13 @@ pub(super) fn a_worker_restarts_without_a_failed_request(lab: &Lab) {
     });
     // Only the last edge process is left, and it follows changes.
     lab.delete("ingress", "steady");
-    eventually(PATIENCE, || get(request).err().map(drop).ok_or("the route is still served".into()));
-    eventually(PATIENCE, || match lab.shell("worker-1", "ss -Hlunp sport = :10053").matches("pid=").count() {
-        // The edge process has the socket twice.
-        2 => Ok(()),
-        n => Err(format!("the DNS socket is open {n} times")),
+    eventually("the route to be removed", || get(request).is_err());
+    eventually("one edge process", || {
+        match lab.shell("worker-1", "ss -Hlunp sport = :10053").matches("pid=").count() {
+            // The edge process has the socket twice.
+            2 => Ok(()),
+            n => Err(format!("the DNS socket is open {n} times")),
+        }
     });
 }
 
@@ -191,9 +196,11 @@ pub(super) fn a_hung_edge_process_is_replaced(lab: &Lab) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(hung), nix::sys::signal::Signal::SIGSTOP).unwrap();
     lab.expose("meanwhile", json!({}));
     let (client, server) = (lab.in_pod("client-1"), dns::server(lab));
-    eventually(PATIENCE, || match query(&client, server, false, "A", "meanwhile.default.svc.cluster.local") {
-        Ok(answers) if matches!(&answers[..], [only] if only.starts_with("A ")) => Ok(()),
-        other => Err(format!("{other:?}")),
+    eventually("a new edge process", || {
+        match query(&client, server, false, "A", "meanwhile.default.svc.cluster.local") {
+            Ok(answers) if matches!(&answers[..], [only] if only.starts_with("A ")) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
     assert!(edge_process(lab).is_some_and(|now| now != hung));
 }

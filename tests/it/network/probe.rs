@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a change may take to reach the workers on a loaded machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
@@ -25,19 +25,19 @@ const CONNECTIONS_MIN: usize = 10;
 /// Each expected backend must reply within this many connections. One of four is missed once in 10^12 rounds.
 const CONNECTIONS_MAX: usize = 100;
 
-/// Repeats `attempt` until it succeeds, and panics with its last error after `patience`.
-pub(super) fn eventually<T>(patience: Duration, attempt: impl FnMut() -> Result<T, String>) -> T {
-    testkit::poll(patience, Duration::from_millis(100), attempt)
-        .unwrap_or_else(|error| panic!("after {patience:?}: {error}"))
-}
-
 /// Waits until all probes get their expected results, and then requires the same results again without a retry.
 pub(super) fn check(what: &str, probes: &[Probe]) {
-    check_within(PATIENCE, what, probes);
+    check_within(Duration::MAX, what, probes);
 }
 
-pub(super) fn check_within(patience: Duration, what: &str, probes: &[Probe]) {
-    eventually(patience, || round(what, probes));
+/// Like `check`, for a behavior that has a time limit. The first successful round must start within `limit`.
+pub(super) fn check_within(limit: Duration, what: &str, probes: &[Probe]) {
+    let started = Instant::now();
+    let waited = testkit::eventually(what, || {
+        let waited = started.elapsed();
+        round(what, probes).map(|()| waited)
+    });
+    assert!(waited < limit, "{what}: the probes succeeded only after {waited:?}, and the limit is {limit:?}");
     check_now(&format!("{what} (second round)"), probes);
 }
 

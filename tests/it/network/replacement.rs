@@ -3,11 +3,12 @@
 use super::http::Request;
 use super::ingress::{ingress, rule};
 use super::lab::{Family, Lab, cluster_ips, node_ports};
-use super::probe::{PATIENCE, ask, check, eventually, udp_socket};
+use super::probe::{ask, check, udp_socket};
 use serde_json::json;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 /// Bounds the load even if the scenario hangs.
 const LOAD_MAX: Duration = Duration::from_secs(90);
@@ -45,7 +46,7 @@ fn under_load(senders: &[Sender], pause: Duration, scenario: impl FnOnce(&Result
 
 /// Waits until the latest `n` replies of every sender are from `pod`.
 fn wait_for_replies(results: &Results, n: usize, pod: &str) {
-    eventually(PATIENCE, || {
+    eventually("the replies", || {
         let behind = results.iter().filter_map(|results| {
             let results = results.lock().unwrap();
             let streak = results.iter().rev().take_while(|result| result.as_deref() == Ok(pod)).count();
@@ -111,8 +112,12 @@ pub(super) fn detach_before_stop(lab: &Lab) {
         response.body["pod"].as_str().map(String::from).ok_or(format!("Ingress: {response:?}"))
     }));
     under_load(&senders, Duration::from_millis(3), |results| {
-        // `delete` waits for less than the grace period of 30 seconds, so the pods must have received SIGTERM.
-        names[..3].iter().for_each(|name| lab.delete("pod", name));
+        for name in &names[..3] {
+            let started = Instant::now();
+            lab.delete("pod", name);
+            // The grace period is 30 seconds.
+            assert!(started.elapsed() < Duration::from_secs(25), "{name} did not receive SIGTERM");
+        }
         wait_for_replies(results, 20, "survivor");
         let all: Vec<_> = results.iter().flat_map(|results| results.lock().unwrap().clone()).collect();
         let failures: Vec<&String> = all.iter().filter_map(|result| result.as_ref().err()).collect();

@@ -4,9 +4,9 @@
 
 use super::dns;
 use super::lab::{Family, Lab, WEB, cluster_ips, has_condition, node_ports, object};
-use super::probe::{Client, PATIENCE, check, eventually, round};
+use super::probe::{Client, check, round};
 use serde_json::json;
-use std::time::Duration;
+use testkit::eventually;
 
 /// Pods and nodes with and without a local endpoint, and a pod that is an endpoint itself (hairpin).
 pub(super) fn inside(lab: &Lab) -> Vec<Client> {
@@ -89,7 +89,7 @@ pub(super) fn no_endpoints(lab: &Lab) {
     check("a Service without endpoints", &probes.into_iter().map(|probe| probe.refused()).collect::<Vec<_>>());
     // The kernel sends one ICMP error per second to a pod, and other scenarios use the same pod.
     let probes: Vec<_> = ips.iter().map(|ip| clients[0].udp(*ip, 80).refused()).collect();
-    eventually(Duration::from_secs(30), || round("UDP without endpoints", &probes));
+    eventually("the ICMP errors", || round("UDP without endpoints", &probes));
 }
 
 pub(super) fn session_affinity(lab: &Lab) {
@@ -100,7 +100,7 @@ pub(super) fn session_affinity(lab: &Lab) {
         probes.extend(clients.iter().flat_map(|client| client.both(ip, [80, 80])));
         probes.extend(lab.outside().both(lab.node_ip(3, Family::of(ip)), node_ports(&service)));
     }
-    let first: Vec<String> = probes.iter().map(|probe| eventually(PATIENCE, || probe.pod())).collect();
+    let first: Vec<String> = probes.iter().map(|probe| eventually("the first reply", || probe.pod())).collect();
     let sticky: Vec<_> = probes.iter().zip(&first).map(|(probe, pod)| probe.clone().reaches(&[pod])).collect();
     check("session affinity", &sticky);
     // There are 24 independent choices, so all are equal once in eight million runs.

@@ -5,6 +5,7 @@ use super::hosts::{all_paths, wait_for_routes};
 use super::lab::{Family, Lab, WEB, balancer_ips, cluster_ips, node_ports, service};
 use super::probe::check;
 use serde_json::json;
+use testkit::eventually;
 
 /// IPv6 forwarding would make a host drop the default route that its router advertises.
 pub(super) fn ipv6_forwarding_stays_off(lab: &Lab) {
@@ -67,7 +68,7 @@ pub(super) fn forced_vxlan(lab: &Lab) {
         wait_for_routes(lab, kind);
         check(&format!("encapsulation: {encapsulation}"), &probes);
         lab.in_pod("client-1").transfer(lab.pod_ips("web-2")[0]);
-        super::probe::eventually(super::probe::PATIENCE, || match lab.exec("web-1", "cat /sys/class/net/eth0/mtu") {
+        eventually("the pod's MTU", || match lab.exec("web-1", "cat /sys/class/net/eth0/mtu") {
             mtu if (mtu.trim() == "1500") == has_full_mtu => Ok(()),
             mtu => Err(format!("a running pod has the MTU {mtu} with {encapsulation}")),
         });

@@ -3,8 +3,9 @@
 use super::http::Request;
 use super::ingress::{certificate, ingress, rule};
 use super::lab::{Family, Lab, object, service};
-use super::probe::{PATIENCE, check, eventually};
+use super::probe::check;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
@@ -13,7 +14,7 @@ fn namespace(name: &str) -> Value {
 /// Waits until a request reaches this pod, or gets this status.
 fn expect(lab: &Lab, request: Request, expected: &str) {
     let proxy = (lab.node_ip(1, Family::V4), if request.ca.is_some() { 443 } else { 80 });
-    eventually(PATIENCE, || {
+    eventually("the response", || {
         let response = request.send(&lab.outside(), proxy.into())?;
         let is_right = response.body["pod"] == expected || response.status.to_string() == expected;
         is_right.then_some(()).ok_or(format!("{}{}: expected {expected}, got {response:?}", request.host, request.path))

@@ -3,11 +3,12 @@
 use super::{capture, continues, has_marker, open_between_pods, tunnel_status, wait_for_paths};
 use crate::network::hosts::mesh;
 use crate::network::lab::{Family, Lab, WEB, cluster_ips, is_ready};
-use crate::network::probe::{PATIENCE, check, eventually};
+use crate::network::probe::{check, echo};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 /// Changes both routers. Taking a link down ends the translations that it has.
 fn set_routers(lab: &Lab, ports: &str, filter: &str) {
@@ -39,7 +40,7 @@ pub(super) fn random_ports_and_blocked_udp(lab: &Lab) {
     for filter in ["counter", "meta l4proto udp drop"] {
         set_routers(lab, "fully-random", filter);
         assert!(!has_marker(&capture(lab, || check(filter, &probes))));
-        let path = wait_for_paths(lab, PATIENCE, |path| path["path"] == "relayed");
+        let path = wait_for_paths(lab, |path| path["path"] == "relayed");
         assert!(path["roundTripMicroseconds"].is_u64() && path["handshakeAgeSeconds"].is_u64(), "{path}");
         transfer(lab);
     }
@@ -75,12 +76,12 @@ pub(super) fn a_connection_survives_its_relay(lab: &Lab) {
     let before = lab.cluster.json(&["status"]);
     let follower = if before["leader"] == "master-2" { "master-3" } else { "master-2" };
     lab.configure("relays", follower);
-    wait_for_paths(lab, PATIENCE, |path| path["via"] == follower);
+    wait_for_paths(lab, |path| path["via"] == follower);
     let stream = open_between_pods(lab);
     lab.configure("relays", "");
     lab.cluster.dev(&["kill", follower]);
     continues(&stream, "the relay was killed");
-    wait_for_paths(lab, PATIENCE, |path| path["path"] == "relayed" && path["via"] != follower);
+    wait_for_paths(lab, |path| path["path"] == "relayed" && path["via"] != follower);
     assert_eq!(lab.cluster.json(&["status"])["term"], before["term"]);
 }
 
@@ -91,11 +92,14 @@ pub(super) fn a_connection_survives_new_addresses(lab: &Lab) {
     let (before, started) = (uids(), Instant::now());
     set_routers(lab, "", "counter");
     let is_data = |frame: &&Vec<u8>| is_tunnels(frame) && frame.len() > 1_000 && frame[42] == 4;
-    eventually(PATIENCE, || {
-        let frames = capture(lab, || continues(&stream, "the NATs changed"));
+    let echoed = eventually("a direct path", || {
+        let mut echoed = Ok(());
+        let frames = capture(lab, || echoed = echo(&stream, 1_000));
         let senders = BTreeSet::from_iter(frames.iter().filter(is_data).map(|frame| frame[29]));
-        if senders.len() == 2 { Ok(()) } else { Err(format!("only the hosts {senders:?} send directly")) }
+        assert!(echoed.is_err() || senders.len() == 2, "only the hosts {senders:?} send directly");
+        Some(echoed)
     });
+    echoed.expect("the connection continues after the NATs changed");
     assert!(started.elapsed() < Duration::from_secs(10));
     println!("the path was direct after {:.1?}", started.elapsed());
     let (public, gateway) = (lab.link_address(122, Family::V4).to_string(), lab.outside_ip(Family::V4).to_string());
@@ -109,7 +113,7 @@ pub(super) fn a_connection_survives_new_addresses(lab: &Lab) {
             ),
         );
         continues(&stream, &format!("{host} got another address"));
-        wait_for_paths(lab, PATIENCE, |path| path["path"] != "unreachable" && path["via"].is_string());
+        wait_for_paths(lab, |path| path["path"] != "unreachable" && path["via"].is_string());
     }
     lab.wait_for("node", "worker-2", "the new address", |node| {
         node["status"]["addresses"].to_string().contains("192.168.77.9") && is_ready(node)
@@ -124,9 +128,9 @@ pub(super) fn a_connection_survives_new_addresses(lab: &Lab) {
 pub(super) fn a_narrow_path_gets_its_mtu(lab: &Lab) {
     // No ICMP error reports this limit. A batch of datagrams is longer than one can be.
     set_routers(lab, "", "meta l4proto udp meta length 1401-1500 drop");
-    wait_for_paths(lab, PATIENCE, |path| path["path"] == "direct" && path["mtu"] == 1_340);
+    wait_for_paths(lab, |path| path["path"] == "direct" && path["mtu"] == 1_340);
     for worker in ["worker-1", "worker-2"] {
-        eventually(PATIENCE, || {
+        eventually("the MTU of the routes", || {
             let routes = lab.shell(worker, "ip route");
             if routes.contains("mtu 1340") { Ok(()) } else { Err(routes) }
         });
@@ -137,20 +141,20 @@ pub(super) fn a_narrow_path_gets_its_mtu(lab: &Lab) {
 /// Peers probe for 18 s after a packet. WireGuard renews a used session once, when it is 120 s old, and that handshake
 /// starts this time again.
 pub(super) fn idle_peers_send_nothing(lab: &Lab) {
+    const SILENCE: Duration = Duration::from_secs(5);
     let started = Instant::now();
-    eventually(Duration::from_secs(60), || {
-        let n = capture(lab, || std::thread::sleep(Duration::from_secs(5)))
-            .into_iter()
-            .filter(|frame| is_tunnels(frame))
-            .count();
+    let silence = eventually("the peers to be silent", || {
+        let frames = capture(lab, || std::thread::sleep(SILENCE));
+        let n = frames.iter().filter(|frame| is_tunnels(frame)).count();
         if n == 0 {
-            return Ok(());
+            return Ok(Ok(()));
         }
         let age = tunnel_status(lab, "worker-1")["peers"][0]["handshakeAgeSeconds"].as_u64().unwrap_or(u64::MAX);
         let seen = format!("{n} datagrams, {age} s after the last handshake");
         println!("{seen}");
-        assert!(age.min(started.elapsed().as_secs()) < 45, "{seen}");
-        Err(seen)
+        let is_late = age.min(started.elapsed().as_secs()) >= 45 || started.elapsed() > Duration::from_secs(60);
+        if is_late { Ok(Err(seen)) } else { Err(seen) }
     });
+    silence.expect("idle peers stop sending in time");
     assert!(capture(lab, || transfer(lab)).iter().any(|frame| is_tunnels(frame)));
 }

@@ -5,11 +5,11 @@ use crate::cluster::binary;
 use crate::monitoring::browser::Browser;
 use crate::monitoring::{dashboard, prometheus};
 use crate::network::lab::{Lab, is_ready};
-use crate::network::probe::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
+use testkit::{assert_contains, eventually};
 
 pub(super) fn the_dashboard_shows_each_path(lab: &Lab) {
     let (_ui, url) = dashboard::serve(&lab.cluster);
@@ -28,7 +28,7 @@ pub(super) fn the_dashboard_shows_each_path(lab: &Lab) {
 pub(super) fn the_doctor_names_blocked_ports(lab: &Lab) {
     let config = lab.cluster.dir.join("nodes/worker-1/config.yaml");
     let expected = ["udp/51871 is blocked on the way to worker-2", "no relay responds on udp/6443"];
-    eventually(PATIENCE, || {
+    eventually("the doctor's report", || {
         let doctor = || Command::new(binary()).args(["doctor", "--config"]).arg(&config).output().unwrap();
         let report = String::from_utf8(lab.on_node(1).enter(doctor).stdout).unwrap();
         if expected.iter().all(|text| report.contains(text)) { Ok(()) } else { Err(report) }
@@ -37,11 +37,14 @@ pub(super) fn the_doctor_names_blocked_ports(lab: &Lab) {
 
 pub(super) fn an_unreachable_peer_raises_the_alert(lab: &Lab) {
     let server = prometheus::Server::start(&lab.cluster, Ipv4Addr::LOCALHOST);
-    lab.cluster.wait("Prometheus", PATIENCE, || server.is_ready() && server.query("balsa_tunnel_up == 1").len() == 2);
+    eventually("Prometheus", || {
+        assert!(server.is_ready());
+        assert_eq!(server.query("balsa_tunnel_up == 1").len(), 2);
+    });
     for (relays, path, n_alerts) in [("none", "unreachable", 2), ("", "relayed", 0)] {
         lab.configure("relays", relays);
-        eventually(PATIENCE, || {
-            wait_for_paths(lab, PATIENCE, |found| found["path"] == path);
+        wait_for_paths(lab, |found| found["path"] == path);
+        eventually("the alerts", || {
             let alerts = server.query(r#"ALERTS{alertname="BalsaTunnelDown"}"#);
             if alerts.len() == n_alerts { Ok(()) } else { Err(format!("{alerts:?}")) }
         });
@@ -50,7 +53,7 @@ pub(super) fn an_unreachable_peer_raises_the_alert(lab: &Lab) {
 
 pub(super) fn a_node_without_its_tunnel_is_not_ready(lab: &Lab) {
     // The tunnel process ends with its device, and the worker starts another within a second.
-    let port = eventually(PATIENCE, || {
+    let port = eventually("the tunnel's port", || {
         lab.shell("worker-2", "ip link delete balsa-wg || true");
         // The port is free only between the two processes.
         let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 51_871)).map_err(|error| error.to_string());
@@ -58,7 +61,9 @@ pub(super) fn a_node_without_its_tunnel_is_not_ready(lab: &Lab) {
     });
     let reason = "cannot use UDP port 51871";
     lab.wait_for("node", "worker-2", reason, |node| !is_ready(node) && node["status"].to_string().contains(reason));
-    assert!(lab.cluster.ok(&["network", "status", "worker-2"]).contains(reason));
+    eventually("the reason in the status", || {
+        assert_contains(&lab.cluster.ok(&["network", "status", "worker-2"]), reason)
+    });
     drop(port);
     lab.wait_for("node", "worker-2", "Ready", is_ready);
 }

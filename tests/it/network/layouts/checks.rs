@@ -6,13 +6,14 @@ use super::traffic::{self, Flow, Target, Worker, for_all, named};
 use super::{events, forgotten};
 use crate::network::dns_wire;
 use crate::network::lab::{cluster_ips, items};
-use crate::network::probe::{Client, PATIENCE, eventually};
+use crate::network::probe::Client;
 use layouts::{BALANCED_PORT, Event, Host, Layout, Link, Network, Topology};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 /// TCP repeats a lost SYN after 1, 3 and 7 s.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -56,7 +57,9 @@ fn pairs(topology: &Topology) -> impl Iterator<Item = (&Host, &Host)> {
 /// Waits until every pair of workers has the best path that the layout allows.
 pub(super) fn settle(sites: &Sites) -> Status {
     let topology = &sites.topology;
-    eventually(SETTLE_MAX, || {
+    let started = Instant::now();
+    let (status, waited) = eventually("the best paths", || {
+        let waited = started.elapsed();
         let status = Status::read(sites)?;
         for (from, to) in pairs(topology) {
             let peer = status.peer(from.name, to.name);
@@ -69,8 +72,10 @@ pub(super) fn settle(sites: &Sites) -> Status {
                 return Err(format!("the path from {} to {}: {peer}", from.name, to.name));
             }
         }
-        Ok(status)
-    })
+        Ok((status, waited))
+    });
+    assert!(waited < SETTLE_MAX, "the workers had their best paths only after {waited:?}");
+    status
 }
 
 pub(super) fn all_succeed(results: Vec<Result<(), String>>) -> Result<(), String> {
@@ -95,7 +100,9 @@ fn check_flows(sites: &Sites, workers: &[Worker], status: &Status) -> Vec<Flow> 
         }
     }
     assert!(tunneled.iter().filter(|flow| flow.target == Target::Node).count() >= pairs(&sites.topology).count());
-    eventually(PATIENCE, || all_succeed(for_all(&tunneled, |flow| flow.request(LARGE, REQUEST_MAX))));
+    eventually("large requests through the tunnel", || {
+        all_succeed(for_all(&tunneled, |flow| flow.request(LARGE, REQUEST_MAX)))
+    });
     let reached = for_all(&dropped, |flow| flow.request(0, Duration::from_secs(1)).is_ok());
     for (flow, _) in dropped.iter().zip(reached).filter(|(_, is_reached)| *is_reached) {
         assert_eq!(Status::read(sites).unwrap().exception(flow), None, "{flow:?} is listed as dropped");
@@ -107,7 +114,7 @@ fn check_flows(sites: &Sites, workers: &[Worker], status: &Status) -> Vec<Flow> 
 fn check_status(sites: &Sites, flows: &[Flow], capture: &Capture) {
     const BYTES: usize = 60_000;
     let flow = flows.iter().find(|flow| flow.hosts == ["near", "far"] && flow.target == Target::Pod).unwrap();
-    eventually(SETTLE_MAX, || {
+    eventually("the status to match the capture", || {
         let page = sites.balsa("network status far -o json")?;
         let path = Status(serde_json::from_str(&page).unwrap()).peer("far", "near")["path"].clone();
         let before = capture.direct_bytes();
@@ -139,10 +146,10 @@ fn check_api_and_dns(sites: &Sites, workers: &[Worker]) {
                     .arg("--fail-early"),
             )
         };
-        eventually(PATIENCE, || pod.enter(curl).map_err(|error| format!("{}: {error}", pod.name)));
+        eventually("the requests of a pod", || pod.enter(curl).map_err(|error| format!("{}: {error}", pod.name)));
         let ty = if expected.is_ipv4() { "A" } else { "AAAA" };
         let query = || dns_wire::query(pod, server, false, ty, "pod-far.default.svc.cluster.local");
-        let answers = eventually(PATIENCE, || query().map_err(|error| format!("DNS of {}: {error}", pod.name)));
+        let answers = eventually("a DNS response", || query().map_err(|error| format!("DNS of {}: {error}", pod.name)));
         assert!(answers.concat().contains(&expected.to_string()), "{answers:?}");
     }
 }
@@ -176,7 +183,7 @@ fn clients_of(topology: &Topology, address: IpAddr) -> Vec<Client> {
 fn check_published(sites: &Sites) {
     let topology = &sites.topology;
     for (kind, name, port) in [("ingresses", "site", 80), ("services", "balanced", BALANCED_PORT)] {
-        eventually(PATIENCE, || {
+        eventually("the published addresses", || {
             let list = sites.get(kind);
             let entries = items(&named(&list, name)["status"]["loadBalancer"]["ingress"]);
             let texts = Vec::from_iter(

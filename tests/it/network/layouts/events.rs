@@ -2,10 +2,9 @@
 
 use super::capture::Capture;
 use super::checks::{REQUEST_MAX, all_succeed, api_address, settle};
-use super::sites::{START_MAX, Sites};
+use super::sites::Sites;
 use super::traffic::{self, Flow, Held, MARKER, Target, Worker, for_all};
 use crate::network::lab::items;
-use crate::network::probe::{PATIENCE, eventually};
 use layouts::{Addresses, Event, Families, Host, Layout, Link, Way};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,6 +13,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
+use testkit::eventually;
 
 /// Longer than a node's timeout.
 const AFTERMATH: Duration = Duration::from_secs(5);
@@ -34,6 +34,7 @@ fn under_load(sites: &Sites, flows: &[Flow], pods: &[&Worker], event: impl FnOnc
                 let connected = pod.enter(|| TcpStream::connect_timeout(&api, REQUEST_MAX));
                 connected.unwrap_or_else(|error| panic!("{} -> the API: {error}", pod.name));
             }
+            // Paces the load.
             std::thread::sleep(Duration::from_millis(200));
         }
     });
@@ -55,7 +56,7 @@ pub(super) fn switch_on(sites: &Sites, workers: &[Worker]) -> Arc<Capture> {
     let local = Vec::from_iter(
         flows.iter().filter(|flow| flow.target == Target::Pod && network(flow.hosts[0]) == network(flow.hosts[1])),
     );
-    eventually(PATIENCE, || all_succeed(for_all(&local, |flow| flow.request(0, REQUEST_MAX))));
+    eventually("the local flows", || all_succeed(for_all(&local, |flow| flow.request(0, REQUEST_MAX))));
     let mut works = for_all(&flows, |flow| flow.request(0, Duration::from_secs(2)).is_ok()).into_iter();
     flows.retain(|_| works.next() == Some(true));
     let (held, outages) = (Vec::from_iter(flows.iter().map(|flow| flow.hold(REQUEST_MAX))), n_outages(sites));
@@ -117,7 +118,7 @@ pub(super) fn disturb(sites: &Sites, workers: &[Worker], mut flows: Vec<Flow>) {
         Event::MasterRestart => under_load(sites, &flows, &[], || {
             sites.stop(&topology.hosts[0], "master");
             sites.start(&topology.hosts[0], "master");
-            eventually(START_MAX, || sites.balsa("get nodes"));
+            eventually("the restarted master", || sites.balsa("get nodes"));
         }),
         Event::CaRotation => under_load(sites, &flows, &Vec::from_iter(workers), || {
             drop(sites.balsa("ca rotate --pod-wait 1s").unwrap())

@@ -18,6 +18,7 @@ fn forgotten_at_far<T>(sites: &Sites, open: impl FnOnce() -> T) -> T {
     };
     set(TIMEOUTS.map(|(name, _)| (name, 1)));
     let opened = open();
+    // The entries of the connection tracker expire.
     std::thread::sleep(Duration::from_millis(1_500));
     set(TIMEOUTS);
     opened

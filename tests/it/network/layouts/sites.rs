@@ -2,7 +2,7 @@
 
 use crate::cluster::binary;
 use crate::network::lab::{is_ready, items};
-use crate::network::probe::{Client, eventually};
+use crate::network::probe::Client;
 use layouts::{API_PORT, Addresses, Event, Families, Host, Topology};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -13,10 +13,8 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::time::Duration;
+use testkit::eventually;
 
-/// For a member or a pod to start on a loaded machine.
-pub(super) const START_MAX: Duration = Duration::from_secs(90);
 /// Only the built-in registry has it.
 pub(super) const IMAGE: &str = "balsa.internal/default/busybox:1";
 const MOUNTS: &str = r#"
@@ -100,7 +98,7 @@ impl Sites {
     }
 
     pub(super) fn get(&self, what: &str) -> Value {
-        let printed = eventually(START_MAX, || self.balsa(&format!("get {what} -o json")));
+        let printed = eventually("the API", || self.balsa(&format!("get {what} -o json")));
         serde_json::from_str(&printed).unwrap()
     }
 
@@ -110,12 +108,14 @@ impl Sites {
             serde_json::json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string(),
         )
         .unwrap();
-        eventually(START_MAX, || output(self.on("m1", "kubectl").args(["apply", "-f", "objects.json"])));
+        eventually("the objects to be applied", || {
+            output(self.on("m1", "kubectl").args(["apply", "-f", "objects.json"]))
+        });
     }
 
     /// Waits until so many objects of a kind are ready.
     pub(super) fn wait_for_ready(&self, kind: &str, n: usize) -> Value {
-        eventually(START_MAX, || {
+        eventually("the objects to be ready", || {
             let list = self.get(kind);
             let waiting =
                 Vec::from_iter(items(&list["items"]).iter().filter(|one| !is_ready(one)).map(|one| &one["status"]));
@@ -252,7 +252,7 @@ impl Sites {
         self.push_image();
         self.wait_for_ready("nodes", self.topology.workers().count());
         if self.topology.masters().count() > 1 {
-            eventually(START_MAX, || {
+            eventually("three masters", || {
                 self.balsa("status")
                     .and_then(|text| if text.contains("1 more master may fail") { Ok(()) } else { Err(text) })
             });
@@ -261,13 +261,13 @@ impl Sites {
 
     fn push_image(&self) {
         self.balsa("dev image busybox:1 /bin/busybox --out busybox.tar").unwrap();
-        eventually(START_MAX, || self.balsa("image login --cert-dir certs"));
+        eventually("the login", || self.balsa("image login --cert-dir certs"));
         // skopeo does not accept an IPv6 address as a registry.
         let first: IpAddr = self.topology.address(&self.topology.hosts[0], self.topology.is_ipv4());
         writeln!(std::fs::File::options().append(true).open("/etc/hosts").unwrap(), "{first} m1").unwrap();
         let copy =
             "--insecure-policy copy --dest-cert-dir certs oci-archive:busybox.tar docker://m1:6443/default/busybox:1";
-        eventually(START_MAX, || output(self.on("m1", "skopeo").args(copy.split(' '))));
+        eventually("the push", || output(self.on("m1", "skopeo").args(copy.split(' '))));
     }
 }
 
