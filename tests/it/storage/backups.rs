@@ -5,6 +5,7 @@ use super::s3::{KEY, Server};
 use crate::cluster::Cluster;
 use crate::workloads::database::{IMAGE, load_image};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 const SERVER: &str = "test -s $PGDATA/PG_VERSION || initdb -U app -A trust --no-locale --no-sync
     chmod 700 $PGDATA; rm -f $PGDATA/postmaster.pid; exec postgres -k '' -c jit=off -c max_wal_size=32MB -c min_wal_size=32MB";
@@ -40,7 +41,7 @@ fn sql(cluster: &Cluster, statement: &str) -> Result<String, String> {
 }
 
 fn until_up(cluster: &Cluster) {
-    cluster.until_true("PostgreSQL", || sql(cluster, "select 1").is_ok());
+    eventually("PostgreSQL", || sql(cluster, "select 1"));
 }
 
 fn annotate(cluster: &Cluster, annotations: Value) {
@@ -93,10 +94,11 @@ pub(super) fn a_database_fills_grows_and_is_restored(cluster: &Cluster, store: &
     secret(cluster, store, KEY, "password");
     for trigger in ["2", "3"] {
         annotate(cluster, json!({"balsa.dev/backup-now": trigger}));
-        cluster.until_true("the backup", || {
+        eventually("the backup", || {
             let claim = cluster.json(&["get", "pvc", "db"]);
             let status = objects::volumes::backup::Status::of(&claim).unwrap();
-            status.trigger == trigger && status.succeeded_ms == status.started_ms
+            assert_eq!(status.trigger, trigger);
+            assert_eq!(status.succeeded_ms, status.started_ms);
         });
     }
     assert_eq!(sql(cluster, "select string_agg(what, ' ') from log").unwrap(), "before after before after");
@@ -130,13 +132,14 @@ pub(super) fn cluster_backups_are_uploaded(cluster: &Cluster, store: &Server) {
     std::fs::write(cluster.dir.join("nodes/master-1/config.yaml"), config.to_string()).unwrap();
     cluster.dev(&["kill", "master-1"]);
     cluster.dev(&["start", "master-1"]);
-    cluster.until_true("an upload", || !store.keys("cluster/").is_empty());
-    let first = store.keys("cluster/");
-    cluster.until_true(
-        "a newer copy to replace it",
-        || matches!(&store.keys("cluster/")[..], [only] if *only != first[0]),
-    );
-    let key = store.keys("cluster/").remove(0);
-    let local = std::fs::read(directory.path().join(key.trim_start_matches("cluster/"))).unwrap();
-    assert!(local.starts_with(b"age-encryption.org") && store.objects.lock().unwrap()[&key] == local);
+    let first = eventually("an upload", || store.keys("cluster/").into_iter().next());
+    // The next backup deletes both copies.
+    let (local, uploaded) = eventually("a newer copy to replace it", || {
+        let keys = store.keys("cluster/");
+        assert!(keys.len() == 1 && keys[0] != first, "{keys:?}");
+        let local = std::fs::read(directory.path().join(keys[0].trim_start_matches("cluster/"))).unwrap();
+        let uploaded = store.objects.lock().unwrap().get(&keys[0]).cloned()?;
+        Some((local, uploaded))
+    });
+    assert!(local.starts_with(b"age-encryption.org") && uploaded == local);
 }

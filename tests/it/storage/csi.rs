@@ -5,6 +5,7 @@ use super::driver::{Driver, HUNG, NAME};
 use crate::cluster::Cluster;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use testkit::{assert_empty, eventually};
 
 fn volume(cluster: &Cluster, name: &str) {
     let secret = json!({"namespace": "default", "name": "csi"});
@@ -23,9 +24,11 @@ fn attachments(cluster: &Cluster, volume: &str) -> Vec<[String; 2]> {
 }
 
 fn attach(cluster: &Cluster, volume: &str, node: &str) {
-    cluster.until_true("the attachment", || matches!(&attachments(cluster, volume)[..], [[_, own]] if own == node));
+    let name = &eventually("the attachment", || match &attachments(cluster, volume)[..] {
+        [[name, own]] if own == node => Ok(name.clone()),
+        others => Err(format!("{others:?}")),
+    });
     let status = json!({"status": {"attached": true, "attachmentMetadata": {"lun": "7"}}}).to_string();
-    let name = &attachments(cluster, volume)[0][0];
     cluster.kubectl(&["patch", "volumeattachment", name, "--subresource=status", "--type=merge", "-p", &status], "");
 }
 
@@ -48,7 +51,7 @@ pub(super) fn a_volume_survives_faults_and_moves(cluster: &Cluster) {
     let n_calls = |parts: &[&str]| {
         first.calls.lock().unwrap().iter().filter(|call| parts.iter().all(|part| call.contains(part))).count()
     };
-    let until_call = |parts: &[&str]| cluster.until_true(&format!("the call {parts:?}"), || n_calls(parts) > 0);
+    let until_call = |parts: &[&str]| eventually(&format!("the call {parts:?}"), || n_calls(parts) > 0);
     let spec = json!({
         "podInfoOnMount": true, "fsGroupPolicy": "File", "requiresRepublish": true, "tokenRequests": [{"audience": "vault"}],
         "volumeLifecycleModes": ["Persistent", "Ephemeral"],
@@ -99,8 +102,8 @@ pub(super) fn a_volume_survives_faults_and_moves(cluster: &Cluster) {
     cluster.kubectl(&["patch", "pvc/disk", "--subresource=status", "--type=merge", "-p", &pending], "");
     cluster.until_field(("pvc", "disk"), "/status/capacity/storage", "2Gi");
     assert_eq!(n_calls(&["expand", "2147483648"]), 1);
-    cluster.until_true("a second publish", || n_calls(&["worker-1 publish", "\"disk\""]) > 1);
-    cluster.until_true("the driver's usage", || {
+    eventually("a second publish", || n_calls(&["worker-1 publish", "\"disk\""]) > 1);
+    eventually("the driver's usage", || {
         cluster
             .try_kubectl(&["get", "--raw", "/api/v1/nodes/worker-1/proxy/stats/summary"], "")
             .is_ok_and(|page| page.contains("4321"))
@@ -119,14 +122,12 @@ pub(super) fn a_volume_survives_faults_and_moves(cluster: &Cluster) {
     cluster.until_running("moved");
     assert_eq!(cluster.shell("moved", "cat /data/file"), "kept");
     cluster.remove(&["pod/moved"]);
-    cluster.until_true("the last detach", || attachments(cluster, "disk").is_empty());
+    eventually("the last detach", || assert_empty(attachments(cluster, "disk")));
     assert_eq!(std::fs::read_dir(kubelet_dir("worker-2").join("pods")).unwrap().count(), 0);
 
     // A driver goes away while its worker is down.
     cluster.dev(&["kill", "worker-1"]);
     drop(running);
     cluster.dev(&["start", "worker-1"]);
-    cluster.until_true("the driver's withdrawal", || {
-        !cluster.json(&["get", "csinode", "worker-1"]).to_string().contains(NAME)
-    });
+    eventually("the driver's withdrawal", || !cluster.json(&["get", "csinode", "worker-1"]).to_string().contains(NAME));
 }

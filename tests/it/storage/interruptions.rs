@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use testkit::{assert_empty, eventually};
 use volume_steps::{Operation, Step};
 
 const N_DEFAULT: usize = 8;
@@ -107,14 +108,15 @@ impl Bench<'_> {
 
     /// Waits until the writer has synced more than `earlier`, and returns how much.
     fn until_written(&self, pod: &str, earlier: u64) -> u64 {
-        let latest = std::cell::Cell::new(0);
-        self.cluster.until_true(&format!("the writer of {pod}"), || {
-            let Some(counters) = self.try_counters(pod) else { return false };
-            assert!(counters[2] >= earlier, "{pod} has lost synced writes: {counters:?}, after {earlier}");
-            let first = latest.replace(counters[2]);
-            first > 0 && counters[2] > first
+        let mut previous = 0;
+        let counters = eventually(&format!("the writer of {pod}"), || {
+            let counters = self.try_counters(pod)?;
+            let has_grown = previous > 0 && counters[2] > previous;
+            previous = counters[2];
+            (has_grown || counters[2] < earlier).then_some(counters)
         });
-        latest.get()
+        assert!(counters[2] >= earlier, "{pod} has lost synced writes: {counters:?}, after {earlier}");
+        counters[2]
     }
 
     fn set_up(&self) {
@@ -188,7 +190,7 @@ impl Bench<'_> {
         cluster.dev(&["kill", "worker-1"]);
         // Only the watchdog can thaw here what a reboot would.
         let store = self.worker_dir("persistent").display().to_string();
-        cluster.until_true("the watchdog", || processes(&["thaw-on-exit", &store]).is_empty());
+        eventually("the watchdog", || assert_empty(processes(&["thaw-on-exit", &store])));
         for pid in processes(&[&format!("writer-{}-worker-1", mark())]).into_iter().chain(restics(&self.store)) {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.parse().unwrap()), nix::sys::signal::SIGKILL).ok();
         }
@@ -210,7 +212,7 @@ impl Bench<'_> {
                 if interruption == Interruption::Terminate {
                     cluster.dev(&["kill", "worker-1", "--signal", "TERM"]);
                     let config = cluster.dir.join("nodes/worker-1/config.yaml").display().to_string();
-                    cluster.until_true("the worker's exit", || processes(&["worker --config", &config]).is_empty());
+                    eventually("the worker's exit", || assert_empty(processes(&["worker --config", &config])));
                 } else if interruption == Interruption::Kill {
                     cluster.dev(&["kill", "worker-1"]);
                 } else {
@@ -222,7 +224,7 @@ impl Bench<'_> {
                         (cluster.json(&["get", "pod", "sized"])["metadata"]["uid"].take(), self.worker_dir("volumes"));
                     let counter = || std::fs::read(volumes.join(uid.as_str().unwrap()).join("data/3")).unwrap();
                     let earlier = counter();
-                    cluster.until_true("a write without the worker", || counter() != earlier);
+                    eventually("a write without the worker", || assert_ne!(counter(), earlier));
                 }
                 cluster.dev(&["start", "worker-1"]);
             }
@@ -237,6 +239,7 @@ impl Bench<'_> {
                 if matches!(step, Step::Freeze | Step::Copy | Step::Thaw) {
                     // No signal ends a write to a frozen file system, so the pod can stop only after the copy.
                     self.delete(&["pod", source]);
+                    // The pod is stopping for this long while the step is held.
                     std::thread::sleep(Duration::from_secs(2));
                     drop(std::fs::remove_file(self.faults.join("reached")));
                 }
@@ -246,12 +249,14 @@ impl Bench<'_> {
             Interruption::DeleteSecret => {
                 cluster.remove(&["secret", source]);
                 go_on();
+                // The duration of the fault.
                 std::thread::sleep(Duration::from_secs(1));
                 secret(cluster, &self.store, source);
             }
             Interruption::S3(fault) => {
                 self.store.inject(&[("", fault)]);
                 go_on();
+                // The duration of the fault.
                 std::thread::sleep(Duration::from_secs(3));
                 self.store.inject(&[]);
             }
@@ -280,8 +285,8 @@ impl Bench<'_> {
 
     /// A start that the worker's exit interrupts fails, and the pod is `Running` while its container waits for a restart.
     fn until_target_is_ready(&self) {
-        self.cluster.until_true("the target's container", || {
-            self.cluster.json(&["get", "pod", "target"])["status"]["containerStatuses"][0]["ready"] == true
+        eventually("the target's container", || {
+            assert_eq!(self.cluster.json(&["get", "pod", "target"])["status"]["containerStatuses"][0]["ready"], true)
         });
     }
 
@@ -306,8 +311,11 @@ impl Bench<'_> {
             Operation::Restore | Operation::Clone | Operation::Snapshot => {
                 if operation == Operation::Snapshot {
                     let source = json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": "target"});
-                    cluster.until_true("the snapshot", || {
-                        cluster.json(&["get", "volumesnapshotcontent", "target"])["status"]["readyToUse"] == true
+                    eventually("the snapshot", || {
+                        assert_eq!(
+                            cluster.json(&["get", "volumesnapshotcontent", "target"])["status"]["readyToUse"],
+                            true
+                        )
                     });
                     self.create_target("16Mi", json!({"spec": {"dataSource": source}}));
                 }
@@ -315,7 +323,7 @@ impl Bench<'_> {
                 let counters = self.try_counters("target").unwrap();
                 assert!(is_consistent(&counters), "{counters:?}");
             }
-            Operation::Expand => cluster.until_true("the expansion, or its cause", || {
+            Operation::Expand => eventually("the expansion, or its cause", || {
                 cluster.json(&["get", "pvc", "target"])["status"]["capacity"]["storage"] == "32Mi"
                     || cluster.events().contains("restart the pod")
             }),
@@ -324,8 +332,9 @@ impl Bench<'_> {
     }
 
     fn until_idle(&self) {
-        self.cluster.until_true("the end of every job", || {
-            names(&self.worker_dir("volume-jobs")).is_empty() && restics(&self.store).is_empty()
+        eventually("the end of every job", || {
+            assert_empty(names(&self.worker_dir("volume-jobs")));
+            assert_empty(restics(&self.store));
         });
     }
 
@@ -352,9 +361,9 @@ impl Bench<'_> {
                 .filter(|file| Path::new(file).starts_with(&store))
                 .count()
         };
-        cluster.until_true("only the sources to be left", || {
-            (names(&store).len(), n_devices(), names(&pods).len()) == (2, 1, 3)
-                && names(&self.worker_dir("backup-hooks")).is_empty()
+        eventually("only the sources to be left", || {
+            assert_eq!((names(&store).len(), n_devices(), names(&pods).len()), (2, 1, 3));
+            assert_empty(names(&self.worker_dir("backup-hooks")));
         });
         assert_eq!(processes(&[&store.display().to_string()]), [""; 0]);
         cluster.kubectl(&["delete", "events", "--all"], "");
@@ -372,7 +381,7 @@ impl Bench<'_> {
         let trigger = self.start(case.operation, arm);
         // The driver may be unable to grow a mounted ext4, so the later steps never come.
         let cannot_grow = || case.operation == Operation::Expand && self.cluster.events().contains("restart the pod");
-        self.cluster.until_true("the step", || reached.exists() || cannot_grow());
+        eventually("the step", || reached.exists() || cannot_grow());
         let go_on = || {
             if delay.is_some() || matches!(case.interruption, Interruption::DeleteSecret | Interruption::S3(_)) {
                 drop(std::fs::remove_file(&reached));
@@ -430,5 +439,5 @@ pub(super) fn a_sample_passes(cluster: &Cluster) {
         bench.run(case, &mut rng);
     }
     cluster.remove(&["pod,pvc", "--all"]);
-    cluster.until_true("an empty store", || names(&bench.worker_dir("persistent")).is_empty());
+    eventually("an empty store", || assert_empty(names(&bench.worker_dir("persistent"))));
 }

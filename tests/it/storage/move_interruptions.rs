@@ -14,6 +14,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use testkit::{assert_empty, eventually};
 use volume_steps::{Operation, Step};
 
 const N_DEFAULT: usize = 6;
@@ -124,6 +125,7 @@ impl Bench<'_> {
                 let text = std::fs::read_to_string(disk.0.join(handle).join("synced")).unwrap_or_default();
                 self.synced.lock().unwrap().extend(lines(&text));
             }
+            // The interval between two samples.
             std::thread::sleep(Duration::from_millis(100));
         }
         seen
@@ -137,12 +139,12 @@ impl Bench<'_> {
         };
         let synced = self.synced.lock().unwrap().clone();
         assert!(!synced.is_empty());
-        let written = testkit::poll(super::PATIENCE, Duration::from_millis(200), || {
+        let written = eventually("the pod to write", || {
             let pod = self.cluster.object("pod", "app-0");
             let logs = if pod["spec"]["nodeName"] == node { CLAIMS.map(read) } else { Default::default() };
             if logs.iter().all(|log| log.difference(&synced).count() > 1) { Ok(logs) } else { Err(pod) }
         });
-        for log in written.unwrap_or_else(|pod| panic!("the pod does not write: {pod:#}\n{}", self.cluster.events())) {
+        for log in written {
             assert_eq!(Vec::from_iter(synced.difference(&log)), [""; 0], "synced writes are lost");
         }
     }
@@ -161,13 +163,14 @@ impl Bench<'_> {
                     _ => cluster.dev(&["kill", worker, "--signal", "TERM"]),
                 };
                 let config = cluster.dir.join(format!("nodes/{worker}/config.yaml")).display().to_string();
-                cluster.until_true("the worker's exit", || processes(&["worker --config", &config]).is_empty());
+                eventually("the worker's exit", || assert_empty(processes(&["worker --config", &config])));
                 start_worker(cluster, worker, &self.faults[position(end)]);
             }
             Interruption::FillDisk(end) => {
                 let disk = &self.disks[position(end)];
                 disk.fill();
                 self.disarm();
+                // The duration of the fault.
                 std::thread::sleep(Duration::from_secs(2));
                 std::fs::remove_file(disk.0.join("_filler")).unwrap();
             }
@@ -189,7 +192,7 @@ impl Bench<'_> {
     /// Only the volumes and their old copies remain.
     fn until_clean(&self) {
         let n_entries = |directory: PathBuf| std::fs::read_dir(directory).map_or(0, Iterator::count);
-        self.cluster.until_true("the cleanup", || {
+        eventually("the cleanup", || {
             let listed = self.cluster.json(&["get", "pv"])["items"].take();
             let is_discarded = |volume: &&Value| {
                 volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && volume["status"]["phase"] != "Bound"
@@ -199,14 +202,16 @@ impl Bench<'_> {
             let names = BTreeSet::from_iter(
                 volumes.iter().map(|volume| volume["metadata"]["name"].as_str().unwrap().to_string()),
             );
-            volumes.iter().find(is_discarded).is_none()
-                && volumes.len() <= 4
-                && on_disks.len() == names.len()
-                && names == BTreeSet::from_iter(on_disks)
-                && self.disks.iter().map(|disk| n_entries(disk.0.clone()) - 1).sum::<usize>() == names.len()
-                && WORKERS
+            assert!(volumes.iter().find(is_discarded).is_none());
+            assert!(volumes.len() <= 4);
+            assert_eq!(on_disks.len(), names.len());
+            assert_eq!(names, BTreeSet::from_iter(on_disks));
+            assert_eq!(self.disks.iter().map(|disk| n_entries(disk.0.clone()) - 1).sum::<usize>(), names.len());
+            assert!(
+                WORKERS
                     .iter()
                     .all(|node| n_entries(self.cluster.dir.join(format!("nodes/{node}/data/volume-jobs"))) == 0)
+            );
         });
     }
 
@@ -217,7 +222,7 @@ impl Bench<'_> {
         let (faults, target) = (&self.faults[position(case.at)], WORKERS[1 - source]);
         // A worker can still be reporting the disk that the previous case has filled.
         let has_room = || cluster.run(&["volume", "move", "local", "--to", target, "--dry-run"]).status.success();
-        cluster.until_true("room on the target", has_room);
+        eventually("room on the target", has_room);
         let moment = if rng.chance(1, 3) { "after" } else { "before" };
         // A step is also interrupted while it runs.
         let delay = if rng.chance(1, 2) { Some(Duration::from_millis(rng.below(200))) } else { None };
@@ -228,7 +233,7 @@ impl Bench<'_> {
             &["annotate", "pvc", "local", &format!("balsa.dev/move-to={target}"), "balsa.dev/move-status-"],
             "",
         );
-        cluster.until_true("the step", || faults.join("reached").exists());
+        eventually("the step", || faults.join("reached").exists());
         self.interrupt(case.interruption, position, || {
             delay.inspect(|delay| {
                 self.disarm();
@@ -236,8 +241,11 @@ impl Bench<'_> {
             });
         });
         self.disarm();
-        cluster.until_true("the end of the move", || status(cluster, "local").phase.is_final());
-        let (ended, node) = (status(cluster, "local"), node_of(cluster, "local"));
+        let ended = eventually("the end of the move", || {
+            let status = status(cluster, "local");
+            if status.phase.is_final() { Ok(status) } else { Err(format!("{status:?}")) }
+        });
+        let node = node_of(cluster, "local");
         let is_cancelled = case.interruption == Interruption::Cancel && ended.phase == Stage::Cancelled;
         assert!(ended.phase == Stage::Completed || is_cancelled, "{ended:?}");
         assert_eq!(
@@ -268,7 +276,7 @@ fn a_sample_of_interrupted_moves_passes() {
     }
     CLAIMS.iter().for_each(|class| cluster.claim(class, (class, "16Mi"), json!({})));
     start_set(&cluster, "app", &CLAIMS, &format!("{WRITER} # writer-{}", mark()));
-    cluster.until_true("the first write", || {
+    eventually("the first write", || {
         cluster.run(&["exec", "app-0", "--", "test", "-s", "/local/synced"]).status.success()
     });
     let bench = Bench { cluster: &cluster, faults, disks, synced: Mutex::default() };
@@ -293,8 +301,7 @@ fn a_sample_of_interrupted_moves_passes() {
         assert!(watch.join().unwrap().len() == 2 || !has_moved, "the watch tells the workers apart");
     });
     cluster.remove(&["statefulset,pvc", "--all"]);
-    cluster
-        .until_true("empty disks", || WORKERS.iter().all(|node| store(&cluster, node).handles().unwrap().is_empty()));
+    eventually("empty disks", || WORKERS.iter().all(|node| store(&cluster, node).handles().unwrap().is_empty()));
     assert_eq!(processes(&["balsa transfer-volume"]).iter().filter(|pid| is_of_this_test(pid)).count(), 0);
 }
 

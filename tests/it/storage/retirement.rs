@@ -13,6 +13,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use testkit::{assert_contains, assert_empty, eventually};
 
 const DATABASE_PORT: u16 = 30_432;
 const WEB_PORT: u16 = 30_080;
@@ -89,8 +90,10 @@ impl Site<'_> {
             "web",
             json!({"spec": {"replicas": 2, "selector": selector("web"), "template": web}}),
         );
-        cluster.until_true("the pods", || {
-            cluster.running().len() == 3 && site.sql("select 1").is_some() && site.request().is_ok()
+        eventually("the pods", || {
+            assert_eq!(cluster.running().len(), 3);
+            assert!(site.sql("select 1").is_some());
+            assert!(site.request().is_ok());
         });
         assert!(cluster.running().iter().all(|(_, own, _)| own == node), "{:?}", cluster.running());
         site.sql("create table events (id int)").unwrap();
@@ -166,10 +169,17 @@ impl Site<'_> {
         assert_eq!(self.sql(is_balanced).unwrap(), "t");
     }
 
+    /// Waits until the database responds, and the load has inserted `n` more rows.
+    fn until_more_rows(&self, n: u32) {
+        let count = || self.sql("select count(*) from events")?.parse::<u32>().ok();
+        let earlier = eventually("the database", count);
+        eventually("more rows", || count().filter(|now| *now >= earlier + n));
+    }
+
     fn until_stopped(&self, worker: &str) {
         let config = self.cluster.dir.join(format!("nodes/{worker}/config.yaml")).display().to_string();
-        self.cluster.until_true("the exit of the retired worker", || {
-            crate::cluster::processes(&["worker --config", &config]).is_empty()
+        eventually("the exit of the retired worker", || {
+            assert_empty(crate::cluster::processes(&["worker --config", &config]))
         });
         let address = self.cluster.config(worker)["address"].as_str().unwrap().parse().unwrap();
         for port in [80, DATABASE_PORT, WEB_PORT] {
@@ -207,8 +217,7 @@ fn a_host_is_retired_under_load() {
 
     let (rows, requests) = site.under_load(|| {
         site.follow("Retire a host", &node);
-        cluster.until_true("the database", || site.sql("select 1").is_some());
-        std::thread::sleep(Duration::from_secs(1));
+        site.until_more_rows(11);
     });
     let stored =
         Vec::from_iter(site.sql("select id from events").unwrap().lines().map(|id| id.parse::<u32>().unwrap()));
@@ -244,16 +253,16 @@ fn a_lost_host_is_retired_and_boots_again() {
     );
 
     cluster.dev(&["crash", node]);
-    cluster.until_true("the loss", || cluster.run(&["node", "retire", "--lost", "--dry-run", node]).status.success());
+    eventually("the loss", || cluster.run(&["node", "retire", "--lost", "--dry-run", node]).status.success());
     assert!(String::from_utf8_lossy(&cluster.run(&["node", "retire", "--lost", node]).stderr).contains("pass --yes"));
     assert_eq!(node_of(&cluster, CLAIM), node, "nothing restores a claim by itself");
     site.follow("Retire a lost host", node);
-    cluster.until_true("the restored database", || site.sql("select id from events").is_some_and(|rows| rows == "1"));
+    eventually("the restored database", || site.sql("select id from events").is_some_and(|rows| rows == "1"));
 
     let (rows, _) = site.under_load(|| {
         cluster.run(&["dev", "start", node]);
         site.until_stopped(node);
-        std::thread::sleep(Duration::from_secs(1));
+        site.until_more_rows(5);
     });
     assert!(
         rows.len() > 3 && rows.iter().copied().eq(0..rows.len() as u32),
@@ -267,8 +276,9 @@ fn a_lost_host_is_retired_and_boots_again() {
         site.doctor(node)
     );
     join_again(&site, node);
-    cluster.until_true("the list of the doctor", || {
-        !site.doctor(node).contains("was retired") && site.doctor(node).contains(old.to_str().unwrap())
+    eventually("the list of the doctor", || {
+        assert!(!site.doctor(node).contains("was retired"));
+        assert_contains(&site.doctor(node), old.to_str().unwrap());
     });
     let why = cluster.run(&["volume", "move", CLAIM, "--to", node]).stderr;
     assert!(

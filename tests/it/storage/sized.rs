@@ -4,6 +4,7 @@ use super::Lab;
 use crate::cluster::{Cluster, IMAGE};
 use objects::volumes::{SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 const SNAPSHOTS: &str = "snapshot.storage.k8s.io/v1";
 
@@ -48,9 +49,9 @@ pub(super) fn create_content(cluster: &Cluster, name: &str, policy: &str, source
 /// Returns the content when it is ready.
 fn content(cluster: &Cluster, name: &str, policy: &str, source: Value) -> Value {
     create_content(cluster, name, policy, source);
-    let get = || cluster.json(&["get", "volumesnapshotcontent", name]);
-    cluster.until_true("the snapshot", || get()["status"]["readyToUse"] == true);
-    get()
+    eventually("the snapshot", || {
+        cluster.object_if("volumesnapshotcontent", name, |content| content["status"]["readyToUse"] == true)
+    })
 }
 
 fn a_block_device_has_its_size(cluster: &Cluster) {
@@ -72,7 +73,7 @@ fn a_volume_that_cannot_be_created_is_deleted(cluster: &Cluster) {
     cluster.user("tiny", "tiny", json!({"spec": {"nodeName": "worker-2"}}));
     cluster.until_event("tiny", "needs at least 300 MiB");
     cluster.remove(&["pod,pvc", "tiny"]);
-    cluster.until_true("the deletion of the volume", || !cluster.kubectl(&["get", "pv"], "").contains("default/tiny"));
+    eventually("the deletion of the volume", || !cluster.kubectl(&["get", "pv"], "").contains("default/tiny"));
 }
 
 pub(super) fn volumes_are_copied_and_deleted(cluster: &Cluster) {
@@ -113,7 +114,7 @@ pub(super) fn volumes_are_copied_and_deleted(cluster: &Cluster) {
     }
     // Where the kernel cannot grow a mounted ext4, a new pod does it.
     cluster.patch("pvc/clone", json!({"spec": {"resources": {"requests": {"storage": "128Mi"}}}}));
-    cluster.until_true("an attempt to grow", || {
+    eventually("an attempt to grow", || {
         cluster.json(&["get", "pvc", "clone"])["status"]["capacity"]["storage"] == "128Mi"
             || cluster.events().contains("restart the pod")
     });
@@ -127,6 +128,6 @@ pub(super) fn volumes_are_copied_and_deleted(cluster: &Cluster) {
     cluster.remove(&[&["pod,pvc"], &names[..]].concat());
     cluster.remove(&["volumesnapshotcontent/then"]);
     let store = cluster.dir.join("nodes/worker-2/data/persistent");
-    cluster.until_true("the deletion of the images", || std::fs::read_dir(&store).unwrap().next().is_none());
+    eventually("the deletion of the images", || std::fs::read_dir(&store).unwrap().next().is_none());
     assert!(!cluster.events().contains("VolumeFailedDelete"), "{}", cluster.events());
 }
