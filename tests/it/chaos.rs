@@ -5,7 +5,8 @@ use crate::cluster::{Cluster, wanted};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use testkit::eventually;
 
 /// Without a seed, `balsa chaos run` draws a random schedule.
 const SEED: &str = "7";
@@ -328,7 +329,7 @@ fn an_interrupted_run_heals_what_it_harmed() {
     let mut running = run.stderr(Stdio::piped()).spawn().unwrap();
     let states = || cluster.json(&["dev", "status"])["processes"].clone();
     let n_down = || states().as_object().unwrap().values().filter(|state| **state == "down").count();
-    cluster.wait("a master to be killed", Duration::from_secs(20), || n_down() == 1);
+    eventually("a master to be killed", || assert_eq!(n_down(), 1));
     // Nobody listens to what it tells any more, as when `head` has seen enough.
     drop(running.stderr.take());
     interrupt(&running);
@@ -341,7 +342,7 @@ fn an_interrupted_run_heals_what_it_harmed() {
     assert_eq!(told("report.json")["inconclusive"][0], "the run was interrupted: by the user");
     assert!(told("run.json")["lastWrite"].as_u64() > Some(0), "the history is complete, and was judged");
     let is_gone = || !cluster.ok(&["get", "namespaces"]).contains("chaos");
-    cluster.wait("the run's namespace to be removed", Duration::from_secs(20), is_gone);
+    eventually("the run's namespace to be removed", is_gone);
 }
 
 fn interrupt(running: &Child) {
@@ -365,7 +366,7 @@ fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
     let mut running = run.spawn().unwrap();
     let made = || std::fs::read_dir(temp.path()).unwrap().flatten().map(|entry| entry.path()).next();
     let is_made = || made().is_some_and(|made| made.join("topology.json").exists());
-    assert!(testkit::holds_within(Duration::from_secs(20), Duration::from_millis(20), is_made), "no cluster is made");
+    eventually("the start of a cluster", is_made);
     interrupt(&running);
     assert_eq!(running.wait().unwrap().code(), Some(2));
     assert!(made().is_none() && !report.exists(), "the cluster that had begun to be made is gone");

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, IMAGE, mark, wanted};
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 fn told(output: &std::process::Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
@@ -76,7 +77,7 @@ fn what_a_removed_folder_leaves_is_found_by_its_name() {
         mark()
     );
     assert!(cluster.apply(&pod));
-    cluster.wait("the pod", Duration::from_secs(30), || cluster.running().len() == 1);
+    eventually("the pod", || assert_eq!(cluster.running().len(), 1));
     std::fs::remove_dir_all(&cluster.dir).unwrap();
     assert!(!cluster.processes().is_empty(), "members outlive their folder");
     let down = cluster.dev(&["down"]);

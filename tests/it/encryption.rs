@@ -1,11 +1,11 @@
 //! Encryption of data directories and backups.
 
 use crate::cluster::{Cluster, IMAGE, binary, wanted};
-use crate::workloads::PATIENCE;
 use age::secrecy::ExposeSecret;
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
+use testkit::eventually;
 
 pub(crate) const PLANTED: &str = "planted-secret-value-0123";
 /// The start of its base64 form.
@@ -46,7 +46,7 @@ fn a_secret_is_on_no_disk_and_keys_rotate() {
         json!({"spec": {"containers": [container], "volumes": [{"name": "s", "secret": {"secretName": "s"}}]}}),
     );
     let is_read = || cluster.run(&["exec", "p", "--", "cat", "/s/value"]).stdout == PLANTED.as_bytes();
-    cluster.wait("the pod to read its Secret", PATIENCE, is_read);
+    eventually("the pod to read its Secret", is_read);
     assert_eq!(files_with_secret(&cluster.dir), "");
 
     for (member, role) in
@@ -70,7 +70,7 @@ fn a_secret_is_on_no_disk_and_keys_rotate() {
         std::fs::write(&key_file, newest).unwrap();
         cluster.dev(&["up"]);
     }
-    cluster.wait("the pod to read its Secret", PATIENCE, is_read);
+    eventually("the pod to read its Secret", is_read);
     assert_eq!(files_with_secret(&cluster.dir), "");
 
     let (identity, backup, key) = (age::x25519::Identity::generate(), path("encrypted.backup"), path("age.key"));

@@ -4,7 +4,8 @@ use crate::cluster::{Cluster, ONE_PER_HOST, deployment, wanted};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use testkit::{assert_contains, eventually};
 
 /// The scenarios share one cluster. Each leaves all members running, except the last, which removes the cluster.
 #[test]
@@ -14,7 +15,7 @@ fn writes_and_pods_survive_master_failures() {
     }
     let cluster = Cluster::up();
     assert!(cluster.apply(&deployment("web", 3, ONE_PER_HOST)));
-    cluster.wait("three pods", Duration::from_secs(40), || cluster.running().len() == 3);
+    eventually("three pods", || assert_eq!(cluster.running().len(), 3));
     leader_kills_lose_no_acknowledged_write(&cluster);
     without_a_quorum_writes_fail_soon_and_pods_go_on(&cluster);
     a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(&cluster);
@@ -49,19 +50,16 @@ fn leader_kills_lose_no_acknowledged_write(cluster: &Cluster) {
         for _ in 0..testkit::repetitions(1, 3) {
             let leader = cluster.leader();
             cluster.dev(&["kill", &leader]);
-            cluster.wait("another leader", Duration::from_secs(60), || {
-                let now = cluster.leader();
-                !now.is_empty() && now != leader
-            });
+            cluster.next_leader(&leader);
             cluster.dev(&["start", &leader]);
             let status = || cluster.json(&["status"]);
-            cluster.wait("the old leader to catch up", Duration::from_secs(60), || {
+            eventually("the old leader to catch up", || {
                 let members = status()["members"].clone();
                 members.as_array().is_some_and(|all| all.iter().all(|m| m["lag"].as_u64().is_none_or(|lag| lag < 50)))
             });
         }
         // The writer has had its say, before, between and after the kills.
-        cluster.wait("the writer", Duration::from_secs(60), || acknowledged.lock().unwrap().len() > 60);
+        eventually("the writer", || acknowledged.lock().unwrap().len() > 60);
     });
     let stored = cluster.json(&["get", "configmaps"]);
     let names: BTreeSet<String> = stored["items"]
@@ -87,9 +85,7 @@ fn without_a_quorum_writes_fail_soon_and_pods_go_on(cluster: &Cluster) {
     println!("every address was tried within {:.1} s", started.elapsed().as_secs_f64());
     quorumless(cluster);
     cluster.dev(&["start", "master-2"]);
-    cluster.wait("writes", Duration::from_secs(60), || {
-        cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: again}\n")
-    });
+    eventually("writes", || cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: again}\n"));
     assert_eq!(cluster.running(), before, "pods go on untouched");
     // Starts master-3 and waits until every member is ready.
     cluster.dev(&["up"]);
@@ -176,13 +172,14 @@ fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new() {
     // More entries than a log keeps: who starts with nothing cannot be caught up from it.
     write_past_the_log(&cluster);
     cluster.dev(&["start", victim]);
-    cluster.wait("the new member", Duration::from_secs(20), || {
+    eventually("the new member", || {
         let members = cluster.json(&["status"])["members"].clone();
         let all = members.as_array().unwrap();
-        all.len() == 3 && all.iter().all(|m| m["voter"] == true) && id(&cluster) != old
+        assert!(all.len() == 3 && all.iter().all(|m| m["voter"] == true), "{members}");
+        assert_ne!(id(&cluster), old);
+        let log = std::fs::read_to_string(cluster.dir.join("nodes").join(victim).join("log")).unwrap();
+        assert_contains(&log, "caught up from a snapshot");
     });
-    let log = std::fs::read_to_string(cluster.dir.join("nodes").join(victim).join("log")).unwrap();
-    assert!(log.contains("caught up from a snapshot"), "{log}");
 }
 
 fn a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(cluster: &Cluster) {
@@ -192,7 +189,7 @@ fn a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(cluster:
         cluster.dev(&["kill", &format!("worker-{i}")]);
     }
     cluster.dev(&["up"]);
-    cluster.wait("the same pods", Duration::from_secs(40), || cluster.running() == before);
+    eventually("the same pods", || assert_eq!(cluster.running(), before));
     cluster.dev(&["down"]);
     assert_eq!(cluster.processes(), Vec::<String>::new());
     assert!(!cluster.dir.exists());

@@ -5,8 +5,7 @@ use serde_json::{Value, json};
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use testkit::{assert_contains, eventually};
 
 fn apply(cluster: &Cluster, kind: &str, name: &str, mut object: Value) {
     (object["apiVersion"], object["kind"], object["metadata"]) = ("v1".into(), kind.into(), json!({"name": name}));
@@ -25,7 +24,7 @@ fn status(cluster: &Cluster, name: &str) -> Value {
 }
 
 fn wait_for(cluster: &Cluster, name: &str, field: &str) {
-    cluster.wait(name, PATIENCE, || status(cluster, name)["containerStatuses"][0][field] == true);
+    eventually(name, || assert_eq!(status(cluster, name)["containerStatuses"][0][field], true));
 }
 
 fn shell(cluster: &Cluster, name: &str, script: &str) -> String {
@@ -48,17 +47,17 @@ fn nested_volumes_are_mounted_and_updated(cluster: &Cluster) {
     let read = || shell(cluster, "nested", "cat /conf/a /conf/deep/private/b /conf/file");
     assert_eq!(read(), "111");
     write("2");
-    cluster.wait("the update of both volumes", PATIENCE, || read() == "221");
+    eventually("the update of both volumes", || assert_eq!(read(), "221"));
 }
 
 fn a_secret_that_is_not_text_is_not_altered(cluster: &Cluster) {
     apply(cluster, "Secret", "raw", json!({"data": {"KEY": "Yf/+Yg=="}}));
     pod(cluster, "raw", json!({}), json!({"envFrom": [{"secretRef": {"name": "raw"}}]}));
-    cluster.wait("the event", PATIENCE, || cluster.ok(&["get", "events"]).contains("KEY is not UTF-8"));
-    assert_eq!(
-        status(cluster, "raw")["containerStatuses"][0]["state"]["waiting"]["reason"],
-        "CreateContainerConfigError"
-    );
+    eventually("the event and the reason", || {
+        assert_contains(&cluster.ok(&["get", "events"]), "KEY is not UTF-8");
+        let state = &status(cluster, "raw")["containerStatuses"][0]["state"];
+        assert_eq!(state["waiting"]["reason"], "CreateContainerConfigError");
+    });
 }
 
 fn a_group_needs_no_user_and_the_kernel_is_protected(cluster: &Cluster) {
@@ -74,7 +73,7 @@ fn a_probe_that_times_out_leaves_no_children(cluster: &Cluster) {
     let probe = json!({"exec": {"command": ["sh", "-c", "echo >> /tmp/probes; sleep 777; true"]}, "periodSeconds": 1});
     pod(cluster, "slow", json!({}), json!({"readinessProbe": probe}));
     wait_for(cluster, "slow", "started");
-    cluster.wait("four probes", PATIENCE, || shell(cluster, "slow", "cat /tmp/probes; true").len() >= 4);
+    eventually("four probes", || shell(cluster, "slow", "cat /tmp/probes; true").len() >= 4);
     let processes = shell(cluster, "slow", "ps -o args");
     assert!(processes.lines().filter(|line| *line == "sleep 777").count() <= 1, "{processes}");
 }
@@ -86,7 +85,7 @@ fn exec_and_logs_work_during_hooks_and_between_restarts(cluster: &Cluster) {
         "lifecycle": {"postStart": hook("started"), "preStop": hook("stopped")}});
     apply(cluster, "Pod", "hooks", json!({"spec": {"containers": [container]}}));
     let touch = |file: &str| cluster.run(&["exec", "hooks", "--", "touch", file]).status.success();
-    cluster.wait("exec during postStart", PATIENCE, || touch("/started"));
+    eventually("exec during postStart", || touch("/started"));
     wait_for(cluster, "hooks", "ready");
     cluster.ok(&["delete", "pod", "hooks"]);
     assert_eq!(cluster.ok(&["logs", "hooks"]), "up\n");
@@ -97,13 +96,19 @@ fn exec_and_logs_work_during_hooks_and_between_restarts(cluster: &Cluster) {
     apply(cluster, "Pod", "crash", json!({"spec": {"containers": [crash], "volumes": [{"name": "n"}]}}));
     let is_backed_off =
         || status(cluster, "crash")["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
-    cluster.wait("the back-off", PATIENCE, is_backed_off);
-    assert_eq!(cluster.ok(&["logs", "crash", "--previous"]), cluster.ok(&["logs", "crash"]));
+    let (previous, current) = eventually("the logs of one back-off", || {
+        let restarts = || status(cluster, "crash")["containerStatuses"][0]["restartCount"].take();
+        let before = restarts();
+        assert!(is_backed_off());
+        let logs = (cluster.ok(&["logs", "crash", "--previous"]), cluster.ok(&["logs", "crash"]));
+        (is_backed_off() && restarts() == before).then_some(logs)
+    });
+    assert_eq!(previous, current);
 }
 
 fn the_node_reports_its_images(cluster: &Cluster) {
-    cluster.wait("the image", PATIENCE, || {
-        cluster.json(&["get", "node", "worker-1"])["status"]["images"].to_string().contains(IMAGE)
+    eventually("the image", || {
+        assert_contains(&cluster.json(&["get", "node", "worker-1"])["status"]["images"].to_string(), IMAGE)
     });
 }
 
@@ -136,7 +141,7 @@ fn a_restart_of_the_worker_changes_nothing(cluster: &Cluster) {
     let (before, n_probes) = (status(cluster, "steady"), shell(cluster, "steady", "cat /tmp/probes").len());
     cluster.dev(&["kill", "worker-1"]);
     cluster.dev(&["start", "worker-1"]);
-    cluster.wait("five more probes", PATIENCE, || {
+    eventually("five more probes", || {
         cluster.run(&["exec", "steady", "--", "cat", "/tmp/probes"]).stdout.len() >= n_probes + 5
     });
     assert_eq!(status(cluster, "steady")["containerStatuses"], before["containerStatuses"]);

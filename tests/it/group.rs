@@ -14,6 +14,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 pub(crate) struct Group {
     pub(crate) dir: tempfile::TempDir,
@@ -200,14 +201,10 @@ impl Group {
 
     /// Waits for a process to end by itself; what its log says in the end.
     pub(crate) fn ended(&self, name: &str) -> String {
-        let mut child = self.processes.lock().unwrap().remove(name).unwrap();
-        if !testkit::holds_within(Duration::from_secs(10), Duration::from_millis(20), || {
-            child.try_wait().unwrap().is_some()
-        }) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-            panic!("{name} goes on: {}", self.log(name));
-        }
+        eventually(&format!("{name} to exit"), || {
+            self.processes.lock().unwrap().get_mut(name).unwrap().try_wait().unwrap()
+        });
+        self.processes.lock().unwrap().remove(name);
         self.log(name)
     }
 
@@ -256,14 +253,10 @@ impl Group {
 
     /// The leader, once there is one.
     pub(crate) fn leader(&self) -> String {
-        let mut leader = String::new();
-        self.wait("a leader", || {
-            let output = self.run(&["status", "-o", "json"]);
-            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            leader = status["leader"].as_str().unwrap_or("").to_string();
-            !leader.is_empty()
-        });
-        leader
+        eventually("a leader", || {
+            let leader = self.json(&["status"])["leader"].as_str()?.to_string();
+            (!leader.is_empty()).then_some(leader)
+        })
     }
 
     pub(crate) fn members(&self) -> Vec<Value> {
@@ -278,7 +271,7 @@ impl Group {
 
     pub(crate) fn wait_voters(&self, names: &[&str]) {
         let wanted: BTreeSet<String> = names.iter().map(ToString::to_string).collect();
-        self.wait(&format!("{names:?} to be the voters"), || self.voters() == wanted);
+        eventually(&format!("{names:?} to be the voters"), || assert_eq!(self.voters(), wanted));
     }
 
     pub(crate) fn wait(&self, what: &str, done: impl FnMut() -> bool) {

@@ -8,8 +8,7 @@ use protos::cluster::cluster_client::ClusterClient;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
-use testkit::skip;
+use testkit::{eventually, skip};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -158,9 +157,12 @@ fn health_and_reflection_tell_what_is() {
     let one_down = health();
     assert!(one_down.may_lose == 0, "{one_down:?}");
     cluster.dev(&["kill", "master-3"]);
-    cluster.wait("master-1 to say that it does not serve", Duration::from_secs(60), || !serving(""));
+    eventually("master-1 to say that it does not serve", || !serving(""));
     let two_down = health();
     assert!(!two_down.ready && two_down.reason.contains("no leader") && two_down.may_lose == 0, "{two_down:?}");
     cluster.dev(&["start", "master-2"]);
-    cluster.wait("master-1 to serve again", Duration::from_secs(60), || serving("") && health().ready);
+    eventually("master-1 to serve again", || {
+        assert!(serving(""));
+        assert!(health().ready);
+    });
 }

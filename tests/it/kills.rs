@@ -12,10 +12,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use testkit::{assert_empty, eventually};
 
 const WRITE_EVERY: Duration = Duration::from_millis(5);
 /// A cluster without a leader for this long is not failing over, it has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FAILOVER_MAX: Duration = Duration::from_secs(20);
 
 fn n_kills() -> usize {
     std::env::var("BALSA_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(testkit::repetitions(2, 30))
@@ -34,7 +35,7 @@ struct Written {
 fn write(cluster: &Cluster, written: &Mutex<Written>, stop: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let writer = Writer::new(&cluster.dir.join("kubeconfig"), "balsa", PATIENCE);
+        let writer = Writer::new(&cluster.dir.join("kubeconfig"), "balsa", FAILOVER_MAX);
         let mut ticks = tokio::time::interval(WRITE_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for i in 0.. {
@@ -80,20 +81,19 @@ fn kill_leader(cluster: &Cluster, written: &Mutex<Written>, with_kubectl: Option
     cluster.dev(&["kill", &leader]);
     let mut spent = Duration::ZERO;
     if let Some(i) = with_kubectl {
-        let name = format!("kubectl-{i}");
-        cluster.wait("kubectl to write again", PATIENCE, || kubectl(cluster, &["create", "configmap", &name]));
+        // An attempt that fails can still have created its object, so each has its own name.
+        let mut names = (0..).map(|attempt| format!("kubectl-{i}-{attempt}"));
+        eventually("kubectl to write again", || kubectl(cluster, &["create", "configmap", &names.next().unwrap()]));
         spent = killed.elapsed();
+        assert!(spent < FAILOVER_MAX, "kubectl wrote again only after {spent:?}");
     }
-    cluster.wait("writes to go on", PATIENCE, || {
+    eventually("writes to go on", || {
         written.lock().unwrap().last.is_some_and(|last| last > killed + Duration::from_millis(100))
     });
-    cluster.wait("another leader", PATIENCE, || {
-        let now = cluster.leader();
-        !now.is_empty() && now != leader
-    });
+    cluster.next_leader(&leader);
     let write_gap = written.lock().unwrap().gap;
     cluster.dev(&["start", &leader]);
-    cluster.wait("the killed master to catch up", PATIENCE, || {
+    eventually("the killed master to catch up", || {
         let members = cluster.json(&["status"])["members"].clone();
         let lag = |member: &Value| member["lag"].as_u64().is_none_or(|lag| lag < 100);
         members.as_array().is_some_and(|all| all.len() == 3 && all.iter().all(lag))
@@ -177,12 +177,13 @@ fn beside_a_writer(cluster: &Cluster, what: &str, story: impl FnOnce(&Mutex<Writ
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
                 bindings.look(cluster);
+                // The interval between two samples.
                 std::thread::sleep(Duration::from_millis(200));
             }
         });
         // A story that fails must not leave the others running for ever.
         let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            cluster.wait("the first write", PATIENCE, || !written.lock().unwrap().names.is_empty());
+            eventually("the first write", || !written.lock().unwrap().names.is_empty());
             story(&written)
         }));
         stop.store(true, Ordering::Relaxed);
@@ -228,12 +229,12 @@ fn thirty_leaders_are_killed_in_the_middle_of_a_rollout() {
             && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|field| status[*field] == 4)
     };
     assert!(cluster.apply(&manifest(0)));
-    cluster.wait("the first rollout", Duration::from_secs(60), || is_rolled_out(0));
+    eventually("the first rollout", || is_rolled_out(0));
     beside_a_writer(&cluster, "rollout", |written| {
         let one = |i: usize| {
-            cluster.wait("the manifest to be taken", PATIENCE, || cluster.apply(&manifest(i)));
+            eventually("the manifest to be taken", || cluster.apply(&manifest(i)));
             let cost = kill_leader(&cluster, written, None);
-            cluster.wait("the rollout", Duration::from_secs(120), || is_rolled_out(i));
+            eventually("the rollout", || is_rolled_out(i));
             cost
         };
         (1..=n_kills()).map(one).collect()
@@ -275,11 +276,14 @@ spec:
     let n_bound = || pods().iter().filter(|pod| pod["spec"].get("nodeName").is_some()).count();
     beside_a_writer(&cluster, "200 pods", |written| {
         let one = |_| {
-            cluster.wait("the manifest to be taken", PATIENCE, || cluster.apply(&manifest(200)));
+            eventually("the manifest to be taken", || cluster.apply(&manifest(200)));
             let cost = kill_leader(&cluster, written, None);
-            cluster.wait("200 pods to be bound", Duration::from_secs(60), || n_bound() == 200 && pods().len() == 200);
-            cluster.wait("the manifest to be taken", PATIENCE, || cluster.apply(&manifest(0)));
-            cluster.wait("no pods", Duration::from_secs(60), || pods().is_empty());
+            eventually("200 pods to be bound", || {
+                assert_eq!(n_bound(), 200);
+                assert_eq!(pods().len(), 200);
+            });
+            eventually("the manifest to be taken", || cluster.apply(&manifest(0)));
+            eventually("no pods", || assert_empty(pods()));
             cost
         };
         (0..n_kills()).map(one).collect()

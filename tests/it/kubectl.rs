@@ -5,12 +5,10 @@ use crate::cluster::{Cluster, IMAGE, deployment, wanted};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
-use testkit::skip;
+use testkit::{assert_contains, eventually, skip};
 
 /// A second name for the image of the tests, to roll out to.
 const OTHER_IMAGE: &str = "registry.local/busybox:2";
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn program() -> String {
     std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into())
@@ -108,12 +106,11 @@ impl Tour<'_> {
             }
         });
         meanwhile();
-        let (started, mut told) = (Instant::now(), String::new());
-        while !told.contains(until) {
-            let left = PATIENCE.saturating_sub(started.elapsed());
-            let line_told = lines.recv_timeout(left);
-            told += &line_told.unwrap_or_else(|_| panic!("{} never said {until:?}: {told}", self.at(line)));
-        }
+        let mut told = String::new();
+        eventually(&self.at(line), || {
+            told.extend(lines.try_iter());
+            assert_contains(&told, until);
+        });
         child.kill().expect("it goes on until it is ended");
         child.wait().expect("it was spawned here");
         reader.join().expect("it reads to the end");

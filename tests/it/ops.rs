@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
+use testkit::{assert_contains, eventually};
 
 /// What two lists of objects differ in, as text that can be read.
 fn assert_same(found: &BTreeMap<String, (String, String)>, wanted: &BTreeMap<String, (String, String)>, what: &str) {
@@ -39,10 +40,10 @@ fn under_load(group: &Group, prefix: &str, work: impl FnOnce(&Mutex<Written>)) -
         }
         let _stop = Stop(&stop);
         scope.spawn(|| write(&kubeconfig, prefix, &written, &stop));
-        group.wait("the first writes", || written.lock().unwrap().names.len() > 20);
+        eventually("the first writes", || written.lock().unwrap().names.len() > 20);
         work(&written);
         let so_far = written.lock().unwrap().names.len();
-        group.wait("writes afterwards", || written.lock().unwrap().names.len() > so_far + 20);
+        eventually("writes afterwards", || written.lock().unwrap().names.len() > so_far + 20);
     });
     let acknowledged = written.into_inner().unwrap().names;
     assert_none_lost(group, &acknowledged);
@@ -57,11 +58,11 @@ fn assert_none_lost(group: &Group, acknowledged: &BTreeSet<String>) {
 }
 
 /// What a planned change cost: the longest that a write took meanwhile.
-fn longest(group: &Group, written: &Mutex<Written>, what: &str, change: impl FnOnce()) -> Duration {
+fn longest(written: &Mutex<Written>, what: &str, change: impl FnOnce()) -> Duration {
     written.lock().unwrap().longest = Duration::ZERO;
     change();
     let so_far = written.lock().unwrap().names.len();
-    group.wait("writes to go on", || written.lock().unwrap().names.len() > so_far + 5);
+    eventually("writes to go on", || written.lock().unwrap().names.len() > so_far + 5);
     let longest = written.lock().unwrap().longest;
     println!("{what}: the longest write took {} ms", longest.as_millis());
     longest
@@ -75,22 +76,20 @@ fn objects(group: &Group, kind: &str) -> BTreeMap<String, (String, String)> {
 /// The same of ConfigMaps, from the state of this very master.
 fn maps_of(group: &Group, name: &str) -> BTreeMap<String, (String, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut items = None;
     // One that votes may not serve yet.
-    group.wait(&format!("{name} to list"), || {
-        items = runtime.block_on(async {
+    let listed = eventually(&format!("{name} to list"), || {
+        runtime.block_on(async {
             let channel = endpoint_of(&group.kubeconfig(), name, true).connect_lazy();
             let request = pb::ListRequest { key: Some(key("configmaps", "")), ..Default::default() };
             match ObjectsClient::new(channel).max_decoding_message_size(usize::MAX).list(request).await {
-                Ok(list) => Some(list.into_inner().items),
-                Err(status) if status.code() == tonic::Code::Unavailable => None,
-                Err(status) => panic!("{name}: {status}"),
+                Err(status) if status.code() == tonic::Code::Unavailable => Err(status.to_string()),
+                listed => Ok(listed),
             }
-        });
-        items.is_some()
+        })
     });
+    let items = listed.unwrap_or_else(|status| panic!("{name}: {status}")).into_inner().items;
     let parsed = |object: &pb::Object| serde_json::from_slice(&object.json).unwrap();
-    identities(&items.iter().flatten().map(parsed).collect::<Vec<Value>>())
+    identities(&items.iter().map(parsed).collect::<Vec<Value>>())
 }
 
 fn identities(items: &[Value]) -> BTreeMap<String, (String, String)> {
@@ -153,7 +152,7 @@ fn change_the_group(group: &Group) {
     under_load(group, "changes", |written| {
         let mut worst = Duration::ZERO;
         for name in ["m2", "m3", "m1", "m2", "m1"] {
-            let took = longest(group, written, &format!("transfer to {name}"), || {
+            let took = longest(written, &format!("transfer to {name}"), || {
                 let told = group.json(&["members", "transfer", name]);
                 assert_eq!(told["leader"], name, "{told}");
                 assert_eq!(group.leader(), name, "it is said to lead and does not");
@@ -161,16 +160,16 @@ fn change_the_group(group: &Group) {
             worst = worst.max(took);
         }
         println!("planned hand-over, the longest of all: {} ms", worst.as_millis());
-        longest(group, written, "SIGTERM of the leader", || {
+        longest(written, "SIGTERM of the leader", || {
             group.stop("m1");
             assert_ne!(group.leader(), "m1");
         });
         group.start("m1");
-        group.wait("m1 to catch up", || lag(group, "m1").is_some_and(|lag| lag < 100));
+        eventually("m1 to catch up", || lag(group, "m1").is_some_and(|lag| lag < 100));
 
         // A learner that replaces a voter: not while that answers, then in one change.
         group.add("m4", &["--learner"]);
-        group.wait("the learner", || group.members().iter().any(|m| m["name"] == "m4" && m["voter"] == false));
+        eventually("the learner", || group.members().iter().any(|m| m["name"] == "m4" && m["voter"] == false));
         let no = group.refused(&["members", "transfer", "m4"]);
         assert!(no.contains("is a learner") && no.contains("members promote m4"), "{no}");
         let no = group.refused(&["members", "replace", "m3", "m4"]);
@@ -183,34 +182,34 @@ fn change_the_group(group: &Group) {
         );
         let no = group.refused(&["members", "remove", "m9"]);
         assert!(no.contains("no member is named \"m9\""), "{no}");
-        longest(group, written, "m4 in the place of m3", || {
+        longest(written, "m4 in the place of m3", || {
             group.ok(&["members", "replace", "m3", "m4"]);
         });
         assert_eq!(group.voters(), ["m1", "m2", "m4"].map(String::from).into());
         // The one that was replaced has no part any more: what it holds, it holds for itself.
         group.wipe("m3");
         group.join("m3", json!({"learner": true}));
-        group.wait("the learner", || group.members().iter().any(|m| m["name"] == "m3"));
+        eventually("the learner", || group.members().iter().any(|m| m["name"] == "m3"));
         let told = group.json(&["members", "promote", "m3"]);
         assert!(told["warning"].as_str().unwrap().contains("add another voter"), "{told}");
-        longest(group, written, "m4 removed", || {
+        longest(written, "m4 removed", || {
             group.ok(&["members", "remove", "m4"]);
         });
         group.wait_voters(&["m1", "m2", "m3"]);
         // It asks the leader why it hears nothing.
         let out = "this master was removed from the cluster (leader: ";
-        group.wait("m4 to know that it is out", || group.log("m4").contains(out));
+        eventually("m4 to know that it is out", || assert_contains(&group.log("m4"), out));
         assert!(group.ended("m4").contains("start it with a join token"));
         group.wipe("m4");
 
         let before: BTreeSet<String> = group.members().iter().map(|m| m["id"].as_str().unwrap().into()).collect();
         let mut worst = Duration::ZERO;
         for name in ["m1", "m2", "m3"] {
-            let took = longest(group, written, &format!("{name} replaced by a new machine"), || {
+            let took = longest(written, &format!("{name} replaced by a new machine"), || {
                 group.stop(name);
                 group.wipe(name);
                 group.join(name, json!({}));
-                group.wait("the new one to vote", || {
+                eventually("the new one to vote", || {
                     let members = group.members();
                     let new = members.iter().find(|m| m["name"] == name && m["voter"] == true);
                     new.is_some_and(|m| !before.contains(m["id"].as_str().unwrap()))
@@ -292,7 +291,7 @@ fn save(group: &Group) -> (String, BTreeSet<String>) {
     let mut before = BTreeSet::new();
     under_load(group, "saving", |written| {
         before.clone_from(&written.lock().unwrap().names);
-        longest(group, written, "a backup", || {
+        longest(written, "a backup", || {
             let told = group.ok(&["backup", "save", &file]);
             print!("{told}");
         });
@@ -326,8 +325,10 @@ fn restore(group: &Group, file: &str, saved: &BTreeSet<String>) {
     assert_eq!(kept.len(), 1, "{kept:?}");
     // The old group goes on after the backup: with a pod that the new one will not know.
     apply(group, "late.yaml", &pod("late"));
-    group.wait("the late pod", || pods(group).contains_key("late"));
-    assert_eq!(sleepers().len(), 2);
+    eventually("the late pod", || {
+        assert!(pods(group).contains_key("late"));
+        assert_eq!(sleepers().len(), 2);
+    });
     let old_revision = revision(group);
     for name in ["m1", "m2", "m3"] {
         group.kill(name);
@@ -364,8 +365,8 @@ fn restore(group: &Group, file: &str, saved: &BTreeSet<String>) {
     assert_eq!(watch_after(group, "m1", revision(group)), tonic::Code::Ok);
 
     // The worker follows the new epoch: what it ran goes on, what the new group never knew ends.
-    group.wait("the same pod, and no other", || pods(group) == kept);
-    group.wait("the late pod's end", || sleepers().len() == 1);
+    eventually("the same pod, and no other", || assert_eq!(pods(group), kept));
+    eventually("the late pod's end", || assert_eq!(sleepers().len(), 1));
 
     // A master of the old group is refused, and says what to do.
     group.start("m2");
@@ -399,20 +400,25 @@ fn schedule(group: &Group) {
         group.configure_with(name, join.clone(), extra.clone());
         group.start(name);
     }
-    group.wait("m4 to catch up", || lag(group, "m4").is_some_and(|lag| lag < 100));
+    eventually("m4 to catch up", || lag(group, "m4").is_some_and(|lag| lag < 100));
     group.ok(&["members", "transfer", "m4"]);
     let told = || group.json(&["status"])["backup"].clone();
-    group.wait("the failure to be told", || told()["failure"].as_str().is_some_and(|why| why.contains("scheduled")));
-    let said = group.ok(&["status"]);
-    assert!(said.contains("FAILED on m4"), "{said}");
+    eventually("the failure to be told", || {
+        assert!(told()["failure"].as_str().is_some_and(|why| why.contains("scheduled")));
+        assert_contains(&group.ok(&["status"]), "FAILED on m4");
+    });
     std::fs::create_dir(&folder).unwrap();
     let files = || -> Vec<String> {
         let entries = std::fs::read_dir(&folder).unwrap().flatten();
         entries.map(|entry| entry.path().display().to_string()).filter(|path| path.ends_with(".backup")).collect()
     };
-    group.wait("a backup", || files().len() == 1 && told()["failure"] == "");
-    group.must(&["backup", "inspect", &files()[0]]);
-    assert_eq!(told()["by"], "m4");
+    let file = eventually("a backup", || {
+        let (mut files, told) = (files(), told());
+        assert_eq!(files.len(), 1, "{files:?}");
+        assert!(told["failure"] == "" && told["by"] == "m4", "{told}");
+        files.pop()
+    });
+    group.must(&["backup", "inspect", &file]);
 }
 
 #[test]
@@ -425,9 +431,9 @@ fn the_group_changes_and_all_of_it_is_saved_and_restored() {
     let group = Group::of(&["m1", "m2", "m3"]);
     change_the_group(&group);
     group.start_worker("w1", &["m1", "m2", "m3"]);
-    group.wait("the worker", || objects(&group, "nodes").contains_key("w1"));
+    eventually("the worker", || objects(&group, "nodes").contains_key("w1"));
     apply(&group, "kept.yaml", &pod("kept"));
-    group.wait("the pod", || pods(&group).contains_key("kept"));
+    eventually("the pod", || pods(&group).contains_key("kept"));
     let (file, saved) = save(&group);
     restore(&group, &file, &saved);
     schedule(&group);
@@ -456,6 +462,7 @@ fn interrupt(group: &Group, after: Duration) -> &'static str {
         .stderr(std::process::Stdio::null())
         .spawn()
         .unwrap();
+    // The moment of the interruption.
     std::thread::sleep(after);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -479,7 +486,7 @@ fn give_up(group: &Group, before_repair: &[u8]) {
     let made = raft_folders(group);
     std::fs::write(group.path("m1").join("identity.json"), before_repair).unwrap();
     group.start("m1");
-    group.wait("what the repair made to go", || raft_folders(group).len() < made.len());
+    eventually("what the repair made to go", || raft_folders(group).len() < made.len());
     group.kill("m1");
 }
 
@@ -513,13 +520,14 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
     let mut reached: BTreeMap<&str, usize> = BTreeMap::new();
     for i in 0..n {
         let acknowledged = under_load(&group, &format!("round{i}"), |written| {
-            group.wait("some writes", || written.lock().unwrap().names.len() > 100);
+            eventually("some writes", || written.lock().unwrap().names.len() > 100);
         });
         let before = revision(&group);
         // What the survivor has is what was acknowledged before it was the only one.
-        group.wait("all to be level", || {
+        eventually("all to be level", || {
             let members = group.members();
-            members.len() == 3 && members.iter().all(|m| m["lag"].as_u64().unwrap_or(0) == 0)
+            assert_eq!(members.len(), 3);
+            assert!(members.iter().all(|m| m["lag"].as_u64().unwrap_or(0) == 0));
         });
         for name in ["m1", "m2", "m3"] {
             group.kill(name);
@@ -648,13 +656,13 @@ fn a_group_is_upgraded_one_master_at_a_time() {
     under_load(&group, "upgrade", |written| {
         for name in &order {
             assert_eq!(level(), 6, "before {name}");
-            longest(&group, written, &format!("{name} is replaced by a newer version"), || {
+            longest(written, &format!("{name} is replaced by a newer version"), || {
                 group.stop(name);
                 group.start_version(name, "7");
-                group.wait("it to be level", || lag(&group, name).is_some_and(|lag| lag < 100));
+                eventually("it to be level", || lag(&group, name).is_some_and(|lag| lag < 100));
             });
         }
-        group.wait("the new level to be in force", || level() == 7);
+        eventually("the new level to be in force", || assert_eq!(level(), 7));
     });
     // There is no way back but a backup, and it says so.
     group.stop(order[0]);
@@ -662,7 +670,7 @@ fn a_group_is_upgraded_one_master_at_a_time() {
     let told = group.ended(order[0]);
     assert!(told.contains("the state requires feature level 7, but this build supports only level 6"), "{told}");
     group.start_version(order[0], "7");
-    group.wait("it to be level", || lag(&group, order[0]) == Some(0));
+    eventually("it to be level", || assert_eq!(lag(&group, order[0]), Some(0)));
 }
 
 #[test]
@@ -682,7 +690,7 @@ fn a_single_master_moves_and_takes_others_in() {
     group.join("m2", json!({}));
     group.wait_voters(&["m1", "m2"]);
     group.ok(&["members", "transfer", "m2"]);
-    group.wait("m1 to be reached where it is now", || lag(&group, "m1") == Some(0));
+    eventually("m1 to be reached where it is now", || assert_eq!(lag(&group, "m1"), Some(0)));
 }
 
 /// Machines that were off for longer than a certificate lasts come back, and the others never come to that.
@@ -695,7 +703,7 @@ fn a_cluster_outlives_its_certificates() {
     let group = Group::of(&masters);
     group.start_worker("w1", &masters);
     let is_ready = || group.ok(&["get", "nodes"]).contains(" Ready");
-    group.wait("the worker to be ready", is_ready);
+    eventually("the worker to be ready", is_ready);
     let secret = group.json(&["get", "secrets", "balsa-cluster", "-n", "kube-system"]);
     let data = |name: &str| {
         let bytes = base64::engine::general_purpose::STANDARD.decode(secret["data"][name].as_str().unwrap()).unwrap();
@@ -734,9 +742,9 @@ fn a_cluster_outlives_its_certificates() {
         let boot_id = group.path("w1").join("boot-id");
         std::fs::remove_file(&boot_id).unwrap();
         group.start_worker("w1", &masters);
-        group.wait("the worker's certificate", || is_fresh("w1", "worker"));
+        eventually("the worker's certificate", || is_fresh("w1", "worker"));
         let told = || group.json(&["get", "nodes"])["items"][0]["metadata"]["annotations"]["balsa.dev/boot-id"].clone();
-        group.wait("the worker to report", || std::fs::read_to_string(&boot_id).is_ok_and(|id| told() == id.as_str()));
+        eventually("the worker to report", || std::fs::read_to_string(&boot_id).is_ok_and(|id| told() == id.as_str()));
         group.stop("w1");
     }
 }
@@ -797,12 +805,13 @@ fn rebuild(group: &Group, name: &str, other: &str, third: &str) {
     let stored = objects(group, "configmaps");
     group.start(name);
     // Until then its old id votes under the same name.
-    group.wait("it to be a voter again", || {
+    eventually("it to be a voter again", || {
         let members = group.members();
-        members.len() == 3 && members.iter().all(|member| member["voter"] == true && member["answers"] == true)
+        assert_eq!(members.len(), 3);
+        assert!(members.iter().all(|member| member["voter"] == true && member["answers"] == true));
     });
     assert_ne!(identity_of(group, name), before);
-    group.wait("it to have everything", || lag(group, name) == Some(0));
+    eventually("it to have everything", || assert_eq!(lag(group, name), Some(0)));
     assert_same(&objects(group, "configmaps"), &stored, "after a master was rebuilt");
     let running = rejoin();
     assert!(text(&running.stderr).contains("is in use"), "{}", text(&running.stderr));

@@ -3,9 +3,8 @@
 use crate::cluster::{Cluster, deployment, wanted};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use testkit::{assert_empty, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(30);
 const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 
 /// The pods of an app that are not leaving.
@@ -48,8 +47,15 @@ fn reasons(cluster: &Cluster, app: &str) -> Vec<String> {
 
 fn expect(cluster: &Cluster, app: &str, wanted: &[(&str, usize)]) {
     let wanted: BTreeMap<String, usize> = wanted.iter().map(|(node, n)| (node.to_string(), *n)).collect();
-    let what = format!("{app} on {wanted:?}, not {:?}", settled(cluster, app));
-    cluster.wait(&what, PATIENCE, || settled(cluster, app) == wanted);
+    eventually(&format!("the pods of {app}"), || assert_eq!(settled(cluster, app), wanted));
+}
+
+/// Waits until `n` pods of an app have settled, and returns where they were at that moment.
+fn settle(cluster: &Cluster, app: &str, n: usize) -> BTreeMap<String, usize> {
+    eventually(&format!("{n} pods of {app}"), || {
+        let counts = settled(cluster, app);
+        if counts.values().sum::<usize>() == n { Ok(counts) } else { Err(format!("{counts:?}")) }
+    })
 }
 
 fn deploy(cluster: &Cluster, app: &str, replicas: u32, spec: &str) {
@@ -58,7 +64,7 @@ fn deploy(cluster: &Cluster, app: &str, replicas: u32, spec: &str) {
 
 fn remove(cluster: &Cluster, app: &str) {
     cluster.ok(&["delete", "deployment", app]);
-    cluster.wait("the pods to go", PATIENCE, || pods(cluster, app).is_empty());
+    eventually("the pods to go", || assert_empty(pods(cluster, app)));
 }
 
 /// Labels and taints a node; what an earlier call gave it and this one does not is taken away.
@@ -109,7 +115,7 @@ fn required_anti_affinity_is_one_per_worker_and_the_rest_say_why(cluster: &Clust
     let before = told();
     assert!((3..=12).contains(&before), "{before} events");
     deploy(cluster, "noise", 3, "");
-    cluster.wait("the noise", PATIENCE, || settled(cluster, "noise").values().sum::<usize>() == 3);
+    settle(cluster, "noise", 3);
     assert_eq!(told(), before);
     remove(cluster, "noise");
     remove(cluster, "apart");
@@ -134,8 +140,7 @@ fn node_affinity_follows_labels_the_fast_disk_too(cluster: &Cluster) {
     let nodes = cluster.json(&["get", "nodes"]);
     let class = nodes["items"][0]["metadata"]["labels"]["balsa.dev/disk-class"].as_str().expect("it is published");
     deploy(cluster, "class", 3, &node_affinity("balsa.dev/disk-class", "In", &[class]));
-    cluster.wait("three pods", PATIENCE, || settled(cluster, "class").values().sum::<usize>() == 3);
-    assert!(!settled(cluster, "class").contains_key(""));
+    assert!(!settle(cluster, "class", 3).contains_key(""));
     remove(cluster, "class");
     deploy(cluster, "other", 1, &node_affinity("balsa.dev/disk-class", "NotIn", &[class]));
     expect(cluster, "other", &[("", 1)]);
@@ -156,8 +161,7 @@ fn pod_affinity_goes_where_its_pods_are(cluster: &Cluster) {
 fn taints_keep_away_and_evict_what_does_not_tolerate_them(cluster: &Cluster) {
     set_node(cluster, "worker-1", &json!({}), &json!([{"key": "dedicated", "value": "db", "effect": "NoSchedule"}]));
     deploy(cluster, "plain", 4, "");
-    cluster.wait("four pods", PATIENCE, || settled(cluster, "plain").values().sum::<usize>() == 4);
-    let counts = settled(cluster, "plain");
+    let counts = settle(cluster, "plain", 4);
     assert!(!counts.contains_key("worker-1") && !counts.contains_key(""), "{counts:?}");
     let here = "      nodeSelector: {kubernetes.io/hostname: worker-1}\n";
     deploy(cluster, "barred", 1, here);
@@ -192,7 +196,7 @@ fn spread_keeps_zones_even(cluster: &Cluster) {
         let n = |node: &str| counts.get(node).copied().unwrap_or(0);
         (n("worker-1"), n("worker-2") + n("worker-3"))
     };
-    cluster.wait("three in each zone", PATIENCE, || by_zone() == (3, 3));
+    eventually("three in each zone", || assert_eq!(by_zone(), (3, 3)));
     remove(cluster, "spread");
     for name in WORKERS {
         set_node(cluster, name, &json!({}), &json!([]));
@@ -220,6 +224,6 @@ fn two_hundred_pending_pods_all_get_a_reason(cluster: &Cluster) {
     // They are placed, not run: no image is needed for this, and no worker is loaded with it.
     let waiting = "      nodeSelector: {example.com/here: not-yet}\n";
     deploy(cluster, "many", 200, waiting);
-    cluster.wait("200 verdicts", PATIENCE, || settled(cluster, "many").get("") == Some(&200));
+    eventually("200 verdicts", || assert_eq!(settled(cluster, "many").get(""), Some(&200)));
     println!("200 pods made and judged in {:?}", started.elapsed());
 }

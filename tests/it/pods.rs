@@ -2,10 +2,7 @@
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
-use std::time::Duration;
-
-/// How long a pod may take to run on a loaded machine; nothing here waits this long when it works.
-const PATIENCE: Duration = Duration::from_secs(40);
+use testkit::{assert_contains, assert_empty, eventually};
 
 /// Makes a pod that is bound to worker-1 already; `spec` adds to, or replaces, what it would be.
 fn make(cluster: &Cluster, name: &str, spec: Value) {
@@ -23,7 +20,7 @@ fn status(cluster: &Cluster, name: &str) -> Value {
 }
 
 fn wait_ready(cluster: &Cluster, name: &str) {
-    cluster.wait(name, PATIENCE, || status(cluster, name)["containerStatuses"][0]["ready"] == true);
+    eventually(name, || assert_eq!(status(cluster, name)["containerStatuses"][0]["ready"], true));
 }
 
 fn what_does_not_fit_is_refused(cluster: &Cluster) {
@@ -44,10 +41,11 @@ fn what_does_not_fit_is_refused(cluster: &Cluster) {
     for (name, reason) in
         [("greedy", "OutOfcpu"), ("huge", "OutOfmemory"), ("second", "NodePorts"), ("elsewhere", "NodeAffinity")]
     {
-        cluster.wait(name, PATIENCE, || status(cluster, name)["phase"] == "Failed");
-        let status = status(cluster, name);
-        assert_eq!(status["reason"], reason, "{status}");
-        assert!(cluster.ok(&["get", "pods"]).contains(reason));
+        eventually(name, || {
+            let status = status(cluster, name);
+            assert!(status["phase"] == "Failed" && status["reason"] == reason, "{status}");
+            assert_contains(&cluster.ok(&["get", "pods"]), reason);
+        });
         cluster.ok(&["delete", "pod", name]);
     }
     // A label that was put on the node from outside counts.
@@ -130,14 +128,13 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
     assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
     // What they are made from changes: they follow, as a whole.
     apply_map(cluster, json!({"a": "3", "b": "4"}));
-    cluster.wait("the volume to follow", PATIENCE, || inside(cluster, "vols", "cat /map/x/a /map/b") == "34");
+    eventually("the volume to follow", || assert_eq!(inside(cluster, "vols", "cat /map/x/a /map/b"), "34"));
     assert_eq!(inside(cluster, "vols", "readlink /map/b; ls -A /map | grep -c ^[.][.]20"), "..data/b\n1\n");
     // The next worker finds them, and mounts nothing twice.
     cluster.dev(&["kill", "worker-1"]);
     cluster.dev(&["start", "worker-1"]);
-    cluster
-        .wait("the worker", PATIENCE, || cluster.run(&["exec", "vols", "--", "touch", "/disk/die"]).status.success());
-    cluster.wait("a restart", PATIENCE, || status(cluster, "vols")["containerStatuses"][0]["restartCount"] == 1);
+    eventually("the worker", || cluster.run(&["exec", "vols", "--", "touch", "/disk/die"]).status.success());
+    eventually("a restart", || assert_eq!(status(cluster, "vols")["containerStatuses"][0]["restartCount"], 1));
     wait_ready(cluster, "vols");
     assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
     assert_eq!(inside(cluster, "vols", "cat /disk/x /key/token"), "x\ns3cret");
@@ -149,13 +146,14 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
         "volumes": [{"name": "disk", "emptyDir": {"sizeLimit": "1Mi"}}],
         "containers": container("dd if=/dev/zero of=/disk/f bs=1M count=3; sleep 100000", &["disk"])}),
     );
-    cluster.wait("the eviction", PATIENCE, || status(cluster, "greedy")["reason"] == "Evicted");
-    let message = status(cluster, "greedy")["message"].clone();
+    let evicted =
+        eventually("the eviction", || cluster.object_if("pod", "greedy", |pod| pod["status"]["reason"] == "Evicted"));
+    let message = &evicted["status"]["message"];
     assert_eq!(message, "Usage of EmptyDir volume \"disk\" exceeds the limit \"1Mi\". ");
     for name in ["vols", "greedy"] {
         cluster.ok(&["delete", "pod", name]);
     }
-    cluster.wait("the mounts to be gone", PATIENCE, || mounted_volumes(cluster).is_empty());
+    eventually("the mounts to be gone", || assert_empty(mounted_volumes(cluster)));
 }
 
 fn last_words_are_told(cluster: &Cluster) {
@@ -166,8 +164,8 @@ fn last_words_are_told(cluster: &Cluster) {
     make(cluster, "says", ends("echo -n the disk > /dev/termination-log; exit 3", "File"));
     make(cluster, "logs", ends("echo from the log; exit 3", "FallbackToLogsOnError"));
     for (name, message) in [("says", "the disk"), ("logs", "from the log\n")] {
-        cluster.wait(name, PATIENCE, || status(cluster, name)["phase"] == "Failed");
-        let ended = status(cluster, name)["containerStatuses"][0]["state"]["terminated"].clone();
+        let pod = eventually(name, || cluster.object_if("pod", name, |pod| pod["status"]["phase"] == "Failed"));
+        let ended = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
         assert_eq!((&ended["message"], &ended["exitCode"]), (&json!(message), &json!(3)), "{ended}");
         cluster.ok(&["delete", "pod", name]);
     }
@@ -189,11 +187,12 @@ fn hooks_run_and_are_told_when_they_fail(cluster: &Cluster) {
     wait_ready(cluster, "hooked");
     assert_eq!(said(), "start\n");
     cluster.ok(&["delete", "pod", "hooked"]);
-    cluster.wait("the container to end", PATIENCE, || said() == "start\nstop\nterm\n");
+    eventually("the container to end", || assert_eq!(said(), "start\nstop\nterm\n"));
     make(cluster, "unhooked", with(json!({"postStart": hook("exit 7"), "preStop": hook("exit 8")})));
-    cluster.wait("both failures to be told", PATIENCE, || {
+    eventually("both failures to be told", || {
         let told = cluster.ok(&["get", "events"]);
-        told.contains("FailedPostStartHook") && told.contains("FailedPreStopHook")
+        assert_contains(&told, "FailedPostStartHook");
+        assert_contains(&told, "FailedPreStopHook");
     });
     cluster.ok(&["delete", "pod", "unhooked"]);
 }
@@ -208,8 +207,8 @@ fn images_are_named_by_digest_and_what_is_none_is_told(cluster: &Cluster) {
     make(cluster, "unnamed", pod("registry.local/UPPER:1", "IfNotPresent"));
     make(cluster, "never", pod("registry.local/nowhere:1", "Never"));
     for (name, reason) in [("unnamed", "InvalidImageName"), ("never", "ErrImageNeverPull")] {
-        cluster.wait(name, PATIENCE, || {
-            status(cluster, name)["containerStatuses"][0]["state"]["waiting"]["reason"] == reason
+        eventually(name, || {
+            assert_eq!(status(cluster, name)["containerStatuses"][0]["state"]["waiting"]["reason"], reason)
         });
     }
     // Another image is another chance, at once.

@@ -12,6 +12,7 @@ use protos::objects::objects_client::ObjectsClient;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
+use testkit::eventually;
 use testkit::faults::{Fault, File, file_name};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -167,10 +168,11 @@ fn every_kind_refuses_each_class_of_faults_on_both_faces() {
         // Of the two groups of events, the second finds the object of the first.
         assert!(made.code == 201 || served.convert.is_some(), "{name}: {}", made.json());
         // Controllers have their say about a new object; then it rests.
-        cluster.wait("the object to rest", Duration::from_secs(30), || {
+        eventually("the object to rest", || {
             let before = stage.everything();
+            // Nothing may change within this time.
             std::thread::sleep(Duration::from_secs(1));
-            stage.everything() == before
+            assert_eq!(stage.everything(), before);
         });
         for class in CLASSES {
             let fits = |fault: &&Fault| fault.class == class && ["create", "update"].contains(&fault.verb.as_str());

@@ -2,15 +2,16 @@
 
 use crate::cluster::{Cluster, binary, wanted};
 use crate::monitoring::Running;
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
+use testkit::{assert_empty, eventually};
 
 fn hollow(cluster: &Cluster, prefix: &str, n: usize) -> Running {
     let mut command = std::process::Command::new(binary());
     command.args(["hollow", "--cpu", "4", "--nodes", &n.to_string(), "--prefix", prefix, "--dir"]).arg(&cluster.dir);
     let running = Running(command.stdout(std::process::Stdio::null()).spawn().unwrap());
-    cluster.wait("the hollow nodes", PATIENCE, || {
-        cluster.items("nodes", &format!("balsa.dev/hollow={prefix}")).len() == n
+    eventually("the hollow nodes", || {
+        assert_eq!(cluster.items("nodes", &format!("balsa.dev/hollow={prefix}")).len(), n)
     });
     running
 }
@@ -43,7 +44,7 @@ fn pods_are_planned_preempted_ganged_and_rebalanced() {
     let cluster = Cluster::up_with(&["--masters", "3", "--workers", "1"]);
     let _first = hollow(&cluster, "a", 2);
     let runs = |app: &str, on: &[&str]| {
-        cluster.wait(&format!("{app} on {on:?}"), PATIENCE, || nodes(&cluster, app, "Running") == on)
+        eventually(&format!("{app} on {on:?}"), || assert_eq!(nodes(&cluster, app, "Running"), on))
     };
     cluster.put(
         "Deployment",
@@ -89,10 +90,12 @@ fn pods_are_planned_preempted_ganged_and_rebalanced() {
     let _second = hollow(&cluster, "b", 1);
     cluster.put("Deployment", "hasty", gang("hasty", "1s"));
     cluster.put("Deployment", "patient", gang("patient", "1h"));
-    cluster.wait("the time-out", PATIENCE, || nodes(&cluster, "hasty", "Failed").len() >= 2);
-    assert_eq!(nodes(&cluster, "patient", "Pending"), ["", ""]);
+    eventually("the time-out", || {
+        assert!(nodes(&cluster, "hasty", "Failed").len() >= 2);
+        assert_eq!(nodes(&cluster, "patient", "Pending"), ["", ""]);
+    });
     cluster.ok(&["delete", "deployment", "hasty"]);
-    cluster.wait("the end of the gang", PATIENCE, || cluster.items("pods", "app=hasty").is_empty());
+    eventually("the end of the gang", || assert_empty(cluster.items("pods", "app=hasty")));
     let _third = hollow(&cluster, "c", 1);
     runs("patient", &["b-1", "c-1"]);
 

@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use testkit::{assert_contains, eventually};
 
 const VIP: &str = "fd00:ba15:a::100";
 const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
 const CLIENT: &str = "client";
 /// A cluster without a leader for this long is not failing over, it has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FAILOVER_MAX: Duration = Duration::from_secs(20);
 /// From the death of the holder until a client at the address has a write acknowledged. On a machine
 /// with nothing else to do it takes a third of a second.
 const GAP_MAX: Duration = Duration::from_secs(3);
@@ -129,16 +130,8 @@ impl Link {
         MASTERS.into_iter().find(|name| status["leader"] == *name)
     }
 
-    fn wait<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        testkit::poll(PATIENCE, Duration::from_millis(50), || look().ok_or(())).unwrap_or_else(|()| {
-            let log = |name| std::fs::read_to_string(self.dir.path().join(name).join("log")).unwrap_or_default();
-            let logs: Vec<String> = MASTERS.iter().map(|name| format!("{name}:\n{}", log(*name))).collect();
-            panic!("waited {PATIENCE:?} in vain for {what}\n{}", logs.join("\n"));
-        })
-    }
-
     fn wait_for_all(&self) {
-        self.wait("three masters that vote and keep up", || {
+        eventually("three masters that vote and keep up", || {
             let members = self.at_vip(&["status"])?["members"].clone();
             let well = |m: &Value| m["voter"] == true && m["lag"].as_u64().is_none_or(|lag| lag < 50);
             members.as_array().filter(|all| all.len() == 3 && all.iter().all(well)).map(drop)
@@ -161,9 +154,9 @@ impl Link {
     /// Ends the holder while a client writes at the VIP; returns how long it took until a write was
     /// acknowledged again, and who holds the address now.
     fn gap(&self, how: &str, signal: Signal) -> (Duration, &'static str) {
-        let holder = self.wait("a leader", || self.leader());
+        let holder = eventually("a leader", || self.leader());
         let gap = self.as_client(async || {
-            let writer = Writer::new(&self.kubeconfig(), "balsa", PATIENCE);
+            let writer = Writer::new(&self.kubeconfig(), "balsa", FAILOVER_MAX);
             writer.create(&format!("before-{how}")).await.unwrap();
             // A killed process is gone at once; a stopping one goes on serving while it hands over.
             let started = Instant::now();
@@ -171,13 +164,13 @@ impl Link {
             writer.create(&format!("after-{how}")).await.unwrap();
             started.elapsed()
         });
-        let next = self.wait("another leader", || self.leader().filter(|next| *next != holder));
+        let next = eventually("another leader", || self.leader().filter(|next| *next != holder));
         assert!(!has_vip(holder), "{holder} is dead and still has the address");
-        self.wait("the address at the leader", || has_vip(next).then_some(()));
+        eventually("the address at the leader", || has_vip(next));
         let mac = mac_of(next);
-        self.wait("the client to know its neighbour", || {
+        eventually("the client to know its neighbour", || {
             let seen = ip(&format!("-n {} -6 neigh show {VIP} dev eth0", namespace(CLIENT)));
-            seen.contains(&mac).then_some(())
+            assert_contains(&seen, &mac);
         });
         self.start(holder);
         self.wait_for_all();
@@ -187,6 +180,7 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
+        testkit::keep_logs_on_failure(self.dir.path());
         for (_, mut child) in std::mem::take(&mut *self.masters.lock().unwrap()) {
             drop((child.kill(), child.wait()));
         }
@@ -217,7 +211,7 @@ fn median_of_finding() -> Duration {
     let find = |_| {
         ip(&format!("-n {} neigh flush all", namespace(CLIENT)));
         let started = Instant::now();
-        TcpStream::connect_timeout(&vip, PATIENCE).unwrap();
+        TcpStream::connect_timeout(&vip, FAILOVER_MAX).unwrap();
         started.elapsed()
     };
     let mut times: Vec<Duration> = (0..11).map(find).collect();
@@ -243,7 +237,7 @@ fn an_ipv6_address_outlives_its_holder() {
     assert!(kubeconfig.contains(&format!("https://[{VIP}]:6443")), "{kubeconfig}");
     link.start(MASTERS[0]);
     // Already this goes to the VIP: the client has asked who has it, and has been answered.
-    let tokens = link.wait("the first master", || link.at_vip(&["token"]));
+    let tokens = eventually("the first master", || link.at_vip(&["token"]));
     for i in 1..3 {
         link.configure(i, tokens["master"].as_str());
         link.start(MASTERS[i]);

@@ -19,8 +19,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// An answer takes at most this long; a stream that is open by then stays so.
-const PATIENCE: Duration = Duration::from_secs(8);
-const STREAM_PATIENCE: Duration = Duration::from_millis(700);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+const STREAM_QUIET: Duration = Duration::from_millis(700);
 
 /// What came back, or why nothing did.
 #[derive(Debug, Clone)]
@@ -185,7 +185,7 @@ impl Wire {
             let messages = socket.map_while(|message| message.ok().filter(|message| !message.is_close()));
             messages.map(|message| message.into_data()).take(n).collect().await
         };
-        self.block_on(async { tokio::time::timeout(PATIENCE, read).await }).unwrap()
+        self.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, read).await }).unwrap()
     }
 
     /// Sends a request, and closes the connection without reading the response.
@@ -195,6 +195,7 @@ impl Wire {
             let mut stream = self.connect(&self.api, Some(credential), "http/1.1").await.unwrap();
             stream.write_all(request.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
+            // The connection closes while the master handles the request.
             tokio::time::sleep(Duration::from_millis(2)).await;
         });
     }
@@ -282,7 +283,7 @@ impl Wire {
         }
         let open = GrpcAnswer { code: None };
         loop {
-            match tokio::time::timeout(STREAM_PATIENCE, body.frame()).await {
+            match tokio::time::timeout(STREAM_QUIET, body.frame()).await {
                 Err(_) | Ok(None) => return Ok(open),
                 Ok(Some(frame)) => {
                     if let Some(answer) = frame?.trailers_ref().and_then(&end) {
@@ -323,8 +324,8 @@ const CLOSED_EARLY: [&str; 4] = ["broken pipe", "reset", "closed", "connection w
 async fn persistently<T, F: Future<Output = Result<T, Box<dyn std::error::Error>>>>(ask: impl Fn() -> F) -> Answer<T> {
     let mut last = String::new();
     for _ in 0..TRIES_MAX {
-        match tokio::time::timeout(PATIENCE, ask()).await {
-            Err(_) => return Answer::Broken(format!("no answer within {PATIENCE:?}")),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, ask()).await {
+            Err(_) => return Answer::Broken(format!("no answer within {RESPONSE_TIMEOUT:?}")),
             Ok(answer) => match told(answer) {
                 Answer::Broken(why) if CLOSED_EARLY.iter().any(|word| why.contains(word)) => last = why,
                 answer => return answer,

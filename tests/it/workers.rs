@@ -4,9 +4,7 @@ use crate::cluster::{Cluster, IMAGE, deployment, mark, processes, wanted};
 use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
-
-/// How long a pod may take to run on a loaded machine; nothing here waits this long when it works.
-const PATIENCE: Duration = Duration::from_secs(40);
+use testkit::{assert_contains, assert_empty, eventually};
 
 /// A pod of one container; `extra` is JSON of the container, with a comma before it.
 fn pod(cluster: &Cluster, name: &str, command: &str, extra: &str) {
@@ -53,10 +51,10 @@ fn kill(pid: &str) {
 /// Runs `scenario` with three new pods and removes them afterwards.
 fn with_three_pods(cluster: &Cluster, scenario: fn(&Cluster)) {
     assert!(cluster.apply(&deployment("web", 3, "")));
-    cluster.wait("three pods", PATIENCE, || cluster.running().len() == 3);
+    eventually("three pods", || assert_eq!(cluster.running().len(), 3));
     scenario(cluster);
     cluster.ok(&["delete", "deployment", "web"]);
-    cluster.wait("the pods to be deleted", PATIENCE, || fingerprints(cluster).is_empty());
+    eventually("the pods to be deleted", || assert_empty(fingerprints(cluster)));
     cluster.wait_for_processes(0, "the Deployment was deleted");
 }
 
@@ -80,10 +78,13 @@ fn a_dead_worker_is_replaced_and_stops_what_moved_when_it_is_back(cluster: &Clus
     assert!(on(cluster, "worker-1") > 0, "the scheduler spreads over idle nodes");
     let killed = Instant::now();
     cluster.dev(&["kill", "worker-1"]);
-    cluster.wait("replacements elsewhere", PATIENCE, || cluster.running().len() == 3 && on(cluster, "worker-1") == 0);
+    eventually("replacements elsewhere", || {
+        assert_eq!(cluster.running().len(), 3);
+        assert_eq!(on(cluster, "worker-1"), 0);
+    });
     println!("a dead worker's pods run elsewhere after {:.1} s", killed.elapsed().as_secs_f64());
     cluster.dev(&["start", "worker-1"]);
-    cluster.wait("the old pods to be gone", PATIENCE, || {
+    eventually("the old pods to be gone", || {
         cluster.json(&["get", "pods"])["items"].as_array().is_some_and(|pods| pods.len() == 3)
     });
     cluster.wait_for_processes(3, "the old containers were to be gone");
@@ -97,20 +98,23 @@ fn a_worker_that_is_cut_off_is_replaced_and_stops_what_moved_before_it_reports(c
         return testkit::skip("workers: a worker that is cut off", "needs network namespaces");
     }
     let started = Instant::now();
-    cluster.wait("replacements elsewhere", PATIENCE, || cluster.running().len() == 3 && on(cluster, "worker-2") == 0);
+    eventually("replacements elsewhere", || {
+        assert_eq!(cluster.running().len(), 3);
+        assert_eq!(on(cluster, "worker-2"), 0);
+    });
     println!("a cut-off worker's pods run elsewhere after {:.1} s", started.elapsed().as_secs_f64());
     // What runs behind the cut goes on: nobody can tell it to stop. (A started container is its command
     // only a moment after the runtime says so.)
     cluster.wait_for_processes(4, "a worker was cut off");
     cluster.dev(&["heal"]);
     cluster.wait_for_processes(3, "the moved pod was to be stopped");
-    cluster.wait("its object to be gone", PATIENCE, || {
+    eventually("its object to be gone", || {
         cluster.json(&["get", "pods"])["items"].as_array().is_some_and(|pods| pods.len() == 3)
     });
     assert_eq!(on(cluster, "worker-2"), 0, "what moved stays where it moved to");
     let nodes = || cluster.json(&["get", "node", "worker-2"])["status"]["conditions"].clone();
     let is_ready = |c: &Value| c["type"] == "Ready" && c["status"] == "True";
-    cluster.wait("the worker to be ready again", PATIENCE, || nodes().as_array().unwrap().iter().any(is_ready));
+    eventually("the worker to be ready again", || nodes().as_array().unwrap().iter().any(is_ready));
 }
 
 fn the_death_of_worker_runtime_and_all_masters_touches_no_pod(cluster: &Cluster) {
@@ -125,16 +129,23 @@ fn the_death_of_worker_runtime_and_all_masters_touches_no_pod(cluster: &Cluster)
         let all = nodes["items"].as_array().cloned().unwrap_or_default();
         all.iter().all(|node| node["status"]["conditions"].as_array().unwrap().iter().any(ready))
     };
-    cluster.wait("the workers", PATIENCE, || nodes_ready() && fingerprints(cluster) == before);
+    eventually("the workers", || {
+        assert!(nodes_ready());
+        assert_eq!(fingerprints(cluster), before);
+    });
     if cluster.runtime() == "containerd" {
         let daemons = cluster.containerds();
         assert_eq!(daemons.len(), 3);
         daemons.iter().for_each(|pid| kill(pid));
-        cluster.wait("containerd to be started again", PATIENCE, || {
+        eventually("containerd to be started again", || {
             let now = cluster.containerds();
-            now.len() == 3 && now.iter().all(|pid| !daemons.contains(pid))
+            assert_eq!(now.len(), 3);
+            assert!(now.iter().all(|pid| !daemons.contains(pid)));
         });
-        cluster.wait("the workers", PATIENCE, || nodes_ready() && fingerprints(cluster) == before);
+        eventually("the workers", || {
+            assert!(nodes_ready());
+            assert_eq!(fingerprints(cluster), before);
+        });
     } else {
         testkit::skip("workers: a restart of containerd", "needs the containerd runtime");
     }
@@ -142,18 +153,20 @@ fn the_death_of_worker_runtime_and_all_masters_touches_no_pod(cluster: &Cluster)
     let uid = || cluster.json(&["get", "node", "worker-1"])["metadata"]["uid"].clone();
     let deleted = uid();
     cluster.ok(&["delete", "node", "worker-1"]);
-    cluster.wait("the Node to be back", PATIENCE, || {
+    eventually("the Node to be back", || {
         let listed = cluster.json(&["get", "nodes"])["items"].as_array().map_or(0, Vec::len);
-        listed == 3 && uid() != deleted && nodes_ready()
+        assert_eq!(listed, 3);
+        assert_ne!(uid(), deleted);
+        assert!(nodes_ready());
     });
-    cluster.wait("its pods", PATIENCE, || cluster.running().len() == 3);
+    eventually("its pods", || assert_eq!(cluster.running().len(), 3));
     let before = fingerprints(cluster);
     (1..=3).for_each(|i| drop(cluster.dev(&["kill", &format!("master-{i}")])));
     // Longer than a master is waited for, longer than a dead node is tolerated.
     std::thread::sleep(Duration::from_secs(10));
     (1..=3).for_each(|i| drop(cluster.dev(&["start", &format!("master-{i}")])));
-    cluster.wait("the masters", PATIENCE, || !cluster.leader().is_empty());
-    cluster.wait("the workers", PATIENCE, nodes_ready);
+    eventually("the masters", || !cluster.leader().is_empty());
+    eventually("the workers", nodes_ready);
     assert_eq!(fingerprints(cluster), before, "pods go on untouched");
 }
 
@@ -173,16 +186,14 @@ fn containers_are_restarted_probed_and_isolated() {
 
 fn a_killed_container_restarts_and_is_counted(cluster: &Cluster) {
     pod(cluster, "victim", &format!("echo started; exec sleep {}", mark()), "");
-    cluster.wait("the pod", PATIENCE, || is_ready(&get(cluster, "victim")));
+    eventually("the pod", || is_ready(&get(cluster, "victim")));
     let output = cluster.run(&["exec", "victim", "--", "sh", "-c", "echo out; exit 7"]);
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(7), b"out\n".as_slice()));
     for n in 1..=2 {
         processes(&["sleep", &mark()]).iter().for_each(|pid| kill(pid));
-        cluster.wait("the restart", Duration::from_secs(60), || {
-            let pod = get(cluster, "victim");
-            restarts(&pod) == n && is_ready(&pod)
-        });
-        let last = get(cluster, "victim")["status"]["containerStatuses"][0]["lastState"]["terminated"].clone();
+        let pod =
+            eventually("the restart", || cluster.object_if("pod", "victim", |pod| restarts(pod) == n && is_ready(pod)));
+        let last = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
         assert_eq!(last["exitCode"], 137, "{last}");
     }
     assert!(cluster.ok(&["logs", "victim", "--previous"]).contains("started"));
@@ -201,18 +212,20 @@ fn failing_probes_restart_and_show(cluster: &Cluster) {
     if cluster.runtime() == "containerd" {
         // A pod's port is its own: no other process of this machine has it.
         pod(cluster, "http", "echo hi > /tmp/index.html; httpd -f -p 8080 -h /tmp", tcp);
-        cluster.wait("the port to answer", PATIENCE, || is_ready(&get(cluster, "http")));
+        eventually("the port to answer", || is_ready(&get(cluster, "http")));
     } else {
         testkit::skip("workers: a TCP probe", "needs the containerd runtime");
     }
-    cluster.wait("the restart", Duration::from_secs(60), || restarts(&get(cluster, "live")) >= 1);
-    let events = cluster.ok(&["describe", "pod", "live"]);
-    assert!(
-        events.contains("Liveness probe failed") && events.contains("failed liveness probe, will be restarted"),
-        "{events}"
-    );
-    let unready = get(cluster, "unready");
-    assert!(!is_ready(&unready) && restarts(&unready) == 0 && unready["status"]["phase"] == "Running", "{unready}");
+    eventually("the restart", || {
+        assert_ne!(restarts(&get(cluster, "live")), 0);
+        let events = cluster.ok(&["describe", "pod", "live"]);
+        assert_contains(&events, "Liveness probe failed");
+        assert_contains(&events, "failed liveness probe, will be restarted");
+    });
+    let unready = eventually("the unready pod", || {
+        cluster.object_if("pod", "unready", |pod| pod["status"]["phase"] == "Running")
+    });
+    assert!(!is_ready(&unready) && restarts(&unready) == 0, "{unready}");
     let conditions = unready["status"]["conditions"].to_string();
     assert!(conditions.contains("containers with unready status: [c]"), "{conditions}");
 }
@@ -253,7 +266,7 @@ fn pods_have_their_own_network_files_and_limits(cluster: &Cluster) {
         let statuses = pod["status"]["containerStatuses"].as_array().cloned().unwrap_or_default();
         statuses.len() == 2 && statuses.iter().all(|status| status["ready"] == true)
     };
-    cluster.wait("the pods", PATIENCE, || names.iter().all(|name| both_ready(&get(cluster, name))));
+    eventually("the pods", || names.iter().all(|name| both_ready(&get(cluster, name))));
     let inside = |script: &str| cluster.ok(&["exec", "net-1", "-c", "server", "--", "sh", "-c", script]);
     assert_eq!(inside("echo $MODE $NODE; cat /settings/mode /key/token; hostname"), "fast worker-1\nfasts3cretnet-1\n");
     assert_eq!(inside("cat /scratch/by-init; echo mine > /scratch/x && cat /scratch/x"), "made\nmine\n");
@@ -270,7 +283,7 @@ fn pods_have_their_own_network_files_and_limits(cluster: &Cluster) {
     assert_eq!(inside(&format!("wget -q -O - http://{host}:8080/by-init")), "made\n");
     // More memory than its limit: killed, told so, started again.
     pod(cluster, "hungry", "sleep 2; tail /dev/zero", r#", "resources": {"limits": {"memory": "24Mi"}}"#);
-    cluster.wait("the kill", PATIENCE, || {
+    eventually("the kill", || {
         let status = get(cluster, "hungry")["status"]["containerStatuses"][0].clone();
         status["lastState"]["terminated"]["reason"] == "OOMKilled"
             || status["state"]["terminated"]["reason"] == "OOMKilled"
@@ -280,7 +293,10 @@ fn pods_have_their_own_network_files_and_limits(cluster: &Cluster) {
         r#"{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "nowhere"}, "spec": {"containers": [
             {"name": "c", "image": "registry.local/nowhere:1", "imagePullPolicy": "Never"}]}}"#
     ));
-    cluster.wait("the reason", PATIENCE, || {
-        get(cluster, "nowhere")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"] == "ErrImageNeverPull"
+    eventually("the reason", || {
+        assert_eq!(
+            get(cluster, "nowhere")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"],
+            "ErrImageNeverPull"
+        )
     });
 }

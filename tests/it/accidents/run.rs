@@ -5,8 +5,8 @@ use super::{isolate, shell, try_shell};
 use crate::cluster::{Cluster, IMAGE, mark, processes};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// No case of the sample starts later, so that it ends within five minutes.
 const SAMPLE_FOR: Duration = Duration::from_secs(200);
 const FAKETIME: &str = r#"FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 \
@@ -124,21 +124,21 @@ impl Run<'_> {
         self.runs(member) && try_shell(&self.cluster, member, script).is_ok()
     }
 
-    /// No pod may run twice meanwhile.
-    fn wait(&self, what: &str, done: impl Fn() -> bool) {
-        let started = Instant::now();
-        while !done() {
+    /// Waits for `done`. A pod that runs twice meanwhile fails the test at once.
+    fn without_copies(&self, what: &str, done: impl Fn() -> bool) {
+        let n_excess = eventually(what, || {
+            if done() {
+                return Some(0);
+            }
             let n_copies = processes(&["sleep", &mark()]).len();
-            assert!(n_copies <= self.n_workers, "{n_copies} pods run on {} workers", self.n_workers);
-            let tails = || shell(&self.cluster, "master-1", "cd ..; tail -n 4 */log");
-            assert!(started.elapsed() < PATIENCE, "waited in vain for {what}\n{}", tails());
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            (n_copies > self.n_workers).then(|| n_copies - self.n_workers)
+        });
+        assert_eq!(n_excess, 0, "more pods run than the {} workers should have", self.n_workers);
     }
 
     fn write(&self, name: &str) {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-        self.wait("a write", || self.cluster.apply(&object.to_string()));
+        self.without_copies("a write", || self.cluster.apply(&object.to_string()));
     }
 
     fn has_outcome(&self, member: &str) -> bool {
@@ -167,7 +167,7 @@ impl Run<'_> {
                 self.cluster.run(&["dev", "start", member]);
             }
         };
-        self.wait("every member to be healthy", || {
+        self.without_copies("every member to be healthy", || {
             all.lines().for_each(mend);
             all.lines().all(|member| self.is_healthy(member))
         });
@@ -199,7 +199,7 @@ impl Run<'_> {
         }
         self.restart(&format!("{common}\n{}", accident.prepare));
         self.mend();
-        self.wait("the pods", || processes(&["sleep", &mark()]).len() == self.n_workers);
+        self.without_copies("the pods", || processes(&["sleep", &mark()]).len() == self.n_workers);
         self.write("acknowledged");
 
         let change = |script: &str| if accident.is_live { self.each(script) } else { self.restart(script) };
@@ -207,7 +207,7 @@ impl Run<'_> {
         // What `balsa status` reports can be two seconds old.
         std::thread::sleep(Duration::from_secs(3));
         for member in &self.members {
-            self.wait(&format!("{member}: {:?}", self.case.outcome()), || self.has_outcome(member));
+            self.without_copies(&format!("{member}: {:?}", self.case.outcome()), || self.has_outcome(member));
         }
 
         if !self.is_undo_obsolete() {
@@ -217,10 +217,10 @@ impl Run<'_> {
         self.write("later");
         self.cluster.ok(&["get", "configmap", "acknowledged"]);
         self.each("[ $ROLE = master ] || test -e data/persistent/kept/rows");
-        self.wait("one copy of each pod", || processes(&["sleep", &mark()]).len() == self.n_workers);
+        self.without_copies("one copy of each pod", || processes(&["sleep", &mark()]).len() == self.n_workers);
         let last_run = || self.json(&["get", "cronjob", "steady"]).to_string();
         let earlier = last_run();
-        self.wait("the CronJob", || {
+        self.without_copies("the CronJob", || {
             let script =
                 "kubectl get cronjob steady -o json | jq -e '(.status.lastScheduleTime | fromdate) - now | fabs < 10'";
             last_run() != earlier && try_shell(&self.cluster, "master-1", script).is_ok()

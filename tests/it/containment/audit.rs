@@ -2,9 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::wire::{RestCall, Wire};
-use crate::workloads::PATIENCE;
 use protos::observe::{self as pb, observe_client::ObserveClient};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 pub(super) fn no_request_escapes_the_log(cluster: &Cluster) {
     let log = cluster.dir.join("audit.log");
@@ -12,7 +12,7 @@ pub(super) fn no_request_escapes_the_log(cluster: &Cluster) {
     let wire = Wire::new(cluster, "master-2");
     let admin = wire.authority.issue(authz::Role::Admin, "auditee", &[]).unwrap();
     let logged = |what: &str, is_it: &dyn Fn(&Value) -> bool| {
-        cluster.wait(&format!("the audit event of {what}"), PATIENCE / 6, || {
+        eventually(&format!("the audit event of {what}"), || {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
             text.lines().filter_map(|line| serde_json::from_str(line).ok()).any(|event| is_it(&event))
         });

@@ -2,7 +2,6 @@
 
 use crate::cluster::Cluster;
 use crate::wire::{Answer, RestCall, Wire};
-use crate::workloads::PATIENCE;
 use authz::Role;
 use pki::Credential;
 use protos::cluster::IssueRequest;
@@ -11,6 +10,7 @@ use protos::objects::{WatchRequest, objects_client::ObjectsClient};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
+use testkit::eventually;
 use tonic::Code;
 
 const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
@@ -61,7 +61,7 @@ pub(super) fn tokens_expire_and_name_their_hosts(cluster: &Cluster) {
 
     let brief = cluster.ok(&["token", "create", "--ttl", "3s"]);
     assert_eq!(join(&brief, "worker-8"), Ok(()));
-    cluster.wait("the token to expire", PATIENCE, || join(&brief, "worker-8") == DENIED);
+    eventually("the token to expire", || assert_eq!(join(&brief, "worker-8"), DENIED));
 }
 
 pub(super) fn revocation_closes_open_connections(cluster: &Cluster) {

@@ -6,6 +6,7 @@ use crate::workloads::template;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 /// Stopped processes, which continue when this is dropped.
 struct Stalled(Vec<Pid>);
@@ -25,7 +26,7 @@ pub(super) fn a_stalled_runtime_stops_placements_only(cluster: &Cluster) {
     let stalled = Stalled(cluster.containerds().iter().map(|pid| Pid::from_raw(pid.parse().unwrap())).collect());
     stalled.0.iter().for_each(|pid| kill(*pid, Signal::SIGSTOP).unwrap());
     let is_tainted = |node: &Value| node["spec"]["taints"][0]["key"] == "node.kubernetes.io/runtime-unavailable";
-    cluster.until("node", "worker-1", is_tainted);
+    eventually("the taint", || cluster.object_if("node", "worker-1", is_tainted));
     let mut waiting = template("waiting", "sleep 9999");
     waiting["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "worker-1"});
     cluster.put("Pod", "waiting", waiting);
@@ -55,6 +56,8 @@ pub(super) fn a_sub_path_follows_links_only_inside_its_volume(cluster: &Cluster)
     }
     cluster.eventually_prints("logs inner-link", "inside");
     let waiting = |pod: &Value| pod["status"]["containerStatuses"][0]["state"]["waiting"]["message"].to_string();
-    cluster.until("pod", "outer-link", |pod| waiting(pod).contains("subPath"));
+    eventually("the link to be rejected", || {
+        cluster.object_if("pod", "outer-link", |pod| waiting(pod).contains("subPath"))
+    });
     cluster.words("delete pod inner-link outer-link").unwrap();
 }

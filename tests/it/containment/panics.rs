@@ -2,8 +2,9 @@
 
 use super::pod;
 use crate::cluster::{Cluster, IMAGE};
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 pub(super) const PLANTED: &str = "request:bad-request,reconcile:bad-set,schedule:bad-placement,pod:bad-pod";
 const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
@@ -27,15 +28,19 @@ pub(super) fn a_planted_panic_affects_only_its_object(cluster: &Cluster) {
     for name in ["bad-set", "bad-placement", "bad-pod"] {
         reports_internal_error(cluster, name);
     }
-    cluster.until("pod", "bad-pod", |pod| {
-        pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "InternalError"
+    eventually("the internal error", || {
+        cluster.object_if("pod", "bad-pod", |pod| {
+            pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "InternalError"
+        })
     });
 
     // The same controller, the scheduler and the same worker serve the next object.
     let mut good = workload("good-set", 1);
     good["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "worker-1"});
     cluster.put("ReplicaSet", "good-set", good);
-    cluster.until("replicaset", "good-set", |set| set["status"]["readyReplicas"] == 1);
+    eventually("the next ReplicaSet", || {
+        cluster.object_if("replicaset", "good-set", |set| set["status"]["readyReplicas"] == 1)
+    });
     assert!(cluster.items("pods", "app=bad-set").is_empty());
     assert!(cluster.object("pod", "bad-placement")["spec"]["nodeName"].is_null());
     cluster.words("delete replicaset/bad-set replicaset/good-set pod/bad-placement pod/bad-pod").unwrap();
@@ -43,7 +48,7 @@ pub(super) fn a_planted_panic_affects_only_its_object(cluster: &Cluster) {
 
 pub(super) fn a_worker_restarts_with_a_panicking_pod_in_its_cache(cluster: &Cluster) {
     cluster.put("Pod", "bad-pod", pod("sleep 9999"));
-    cluster.until("pod", "bad-pod", |pod| pod["status"]["phase"] == "Failed");
+    eventually("the pod to fail", || cluster.object_if("pod", "bad-pod", |pod| pod["status"]["phase"] == "Failed"));
     cluster.dev(&["kill", "worker-1"]);
     cluster.dev(&["start", "worker-1"]);
     cluster.put("Pod", "after-restart", pod("sleep 9999"));
@@ -61,7 +66,9 @@ pub(super) fn odd_objects_get_their_right_values(cluster: &Cluster) {
     cluster.put("ReplicaSet", "adopted-old", old);
     cluster.put("ReplicaSet", "adopted-new", new);
     cluster.put("Deployment", "adopted", workload("adopted", 0));
-    cluster.until("replicaset", "adopted-new", |set| set["metadata"]["annotations"][REVISION] == "1");
+    eventually("the adoption", || {
+        cluster.object_if("replicaset", "adopted-new", |set| set["metadata"]["annotations"][REVISION] == "1")
+    });
 
     let rule = json!([{"rule": "'%.70000f'.format([self]) != ''"}]);
     let schema = json!({"type": "object", "properties": {"x": {"type": "number", "x-kubernetes-validations": rule}}});
@@ -89,13 +96,16 @@ pub(super) fn paused_masters_serve_the_api(cluster: &Cluster) {
         for verb in ["kill", "start"] {
             MASTERS.iter().for_each(|master| drop(cluster.dev(&[verb, master])));
         }
-        cluster.wait("the API", PATIENCE, || cluster.words("delete configmap good-request --ignore-not-found").is_ok());
+        eventually("the API", || cluster.words("delete configmap good-request --ignore-not-found"));
     };
     restart("true");
     cluster.put("ReplicaSet", "waiting", workload("waiting", 1));
+    // No controller may act within this time.
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(cluster.items("pods", "app=waiting").is_empty());
     restart("false");
-    cluster.until("replicaset", "waiting", |set| set["status"]["readyReplicas"] == 1);
+    eventually("the controllers to resume", || {
+        cluster.object_if("replicaset", "waiting", |set| set["status"]["readyReplicas"] == 1)
+    });
     cluster.words("delete replicaset waiting").unwrap();
 }

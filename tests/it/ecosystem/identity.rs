@@ -2,10 +2,11 @@
 
 use crate::cluster::Cluster;
 use crate::wire::{RestCall, Wire};
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use serde_json::{Value, json};
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The user that a master takes the caller for; null if it takes it for none.
@@ -43,7 +44,7 @@ pub(super) fn tokens_are_bound_to_their_objects(cluster: &Cluster) {
     assert_eq!(whoami(&wire, None, &projected)["username"], user);
     assert_eq!(grpc_code(&wire, &projected), tonic::Code::PermissionDenied);
     cluster.words("create rolebinding robot --clusterrole=view --serviceaccount=default:robot").unwrap();
-    cluster.wait("the binding to apply", PATIENCE, || grpc_code(&wire, &projected) == tonic::Code::Ok);
+    eventually("the binding to apply", || assert_eq!(grpc_code(&wire, &projected), tonic::Code::Ok));
     assert_eq!(whoami(&wire, None, &cluster.words("create token robot --audience=vault").unwrap()), Value::Null);
 
     let keys = serde_json::from_str::<jsonwebtoken::jwk::JwkSet>(&cluster.words("get --raw /openid/v1/jwks").unwrap())
@@ -62,11 +63,12 @@ pub(super) fn tokens_are_bound_to_their_objects(cluster: &Cluster) {
         "robot",
         json!({"metadata": {"annotations": annotations}, "type": "kubernetes.io/service-account-token"}),
     );
-    let secret = cluster.until("secret", "robot", |secret| secret["data"]["token"].is_string());
+    let secret =
+        eventually("the token", || cluster.object_if("secret", "robot", |secret| secret["data"]["token"].is_string()));
     let lasting =
         String::from_utf8(BASE64_STANDARD.decode(secret["data"]["token"].as_str().unwrap()).unwrap()).unwrap();
     cluster.words("delete pod robot").unwrap();
-    cluster.wait("the pod's token to end", PATIENCE, || grpc_code(&wire, &projected) == tonic::Code::Unauthenticated);
+    eventually("the pod's token to end", || assert_eq!(grpc_code(&wire, &projected), tonic::Code::Unauthenticated));
     assert_eq!(whoami(&wire, None, &lasting)["username"], user);
     cluster.words("delete serviceaccount robot").unwrap();
     cluster.eventually_prints("get secret robot", "NotFound");
@@ -78,7 +80,9 @@ pub(super) fn an_approved_request_gets_a_certificate(cluster: &Cluster) {
     let spec = json!({"request": BASE64_STANDARD.encode(request), "signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"]});
     cluster.put("CertificateSigningRequest", "jane", json!({"spec": spec}));
     cluster.words("certificate approve jane").unwrap();
-    let signed = cluster.until("csr", "jane", |request| request["status"]["certificate"].is_string());
+    let signed = eventually("the certificate", || {
+        cluster.object_if("csr", "jane", |request| request["status"]["certificate"].is_string())
+    });
     let certificate =
         String::from_utf8(BASE64_STANDARD.decode(signed["status"]["certificate"].as_str().unwrap()).unwrap()).unwrap();
     let user = whoami(&Wire::new(cluster, "master-1"), Some(&pki::Credential { certificate, key }), "");

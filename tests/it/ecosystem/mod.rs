@@ -6,8 +6,8 @@ mod protection;
 mod streams;
 
 use crate::cluster::Cluster;
-use crate::workloads::PATIENCE;
 use serde_json::Value;
+use testkit::{assert_contains, eventually};
 
 impl Cluster {
     /// kubectl with the words of a line.
@@ -17,11 +17,10 @@ impl Cluster {
 
     /// Waits until the output or the error of a kubectl command has this text.
     pub(crate) fn eventually_prints(&self, line: &str, text: &str) {
-        let found = testkit::poll(PATIENCE / 2, std::time::Duration::from_millis(200), || {
+        eventually(&format!("kubectl {line}"), || {
             let (Ok(printed) | Err(printed)) = self.words(line);
-            if printed.contains(text) { Ok(()) } else { Err(printed) }
+            assert_contains(&printed, text);
         });
-        found.unwrap_or_else(|printed| panic!("kubectl {line} did not print {text:?}: {printed}"));
     }
 
     /// Adds sections to the configuration of a master, and restarts it.

@@ -2,8 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::wire::{RestCall, Wire};
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
+use testkit::{assert_contains, eventually};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -48,7 +49,7 @@ pub(super) fn limits_hold_and_requests_are_audited(cluster: &Cluster) {
     cluster.words("--context master-2 get configmap large").unwrap();
     assert_eq!(create("small", 6).code, 507);
     assert_eq!(wire.rest(RestCall::new(None, "DELETE", &format!("{MAPS}/large")).bearing(&token)).got().code, 200);
-    cluster.wait("room for an object", PATIENCE, || create("small", 6).code == 201);
+    eventually("room for an object", || assert_eq!(create("small", 6).code, 201));
 
     // A webhook that never responds holds the user's only place until its timeout.
     let silent = std::net::TcpListener::bind((cluster.host_ip(), 0)).unwrap();
@@ -68,14 +69,17 @@ pub(super) fn limits_hold_and_requests_are_audited(cluster: &Cluster) {
         assert_eq!(slow.join().unwrap(), 201);
     });
 
-    let read = || std::fs::read_to_string(&log).unwrap();
-    cluster.wait("the audit log", PATIENCE, || read().contains("\"slow\""));
-    let events: Vec<Value> = read().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let events = eventually("the audit log", || {
+        let text = std::fs::read_to_string(&log).unwrap();
+        assert_contains(&text, "\"slow\"");
+        text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()
+    });
     let of_user = events.iter().filter(|event| event["user"]["username"] == "system:serviceaccount:default:default");
     let seen: Vec<String> = of_user
         .take(3)
         .map(|event| format!("{} {} {}", event["verb"], event["objectRef"]["name"], event["responseStatus"]["code"]))
         .collect();
     assert_eq!(seen, [r#""create" "large" 201"#, r#""create" "small" 507"#, r#""delete" "large" 200"#]);
-    assert!(!read().contains("secretsecret") && !read().contains(token.trim()));
+    let text = std::fs::read_to_string(&log).unwrap();
+    assert!(!text.contains("secretsecret") && !text.contains(token.trim()));
 }

@@ -8,6 +8,7 @@ use plugins::api::devices::{self as pb, Empty};
 use plugins::api::registration::{self as registry, registration_server};
 use serde_json::{Value, json};
 use std::path::Path;
+use testkit::eventually;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_stream::wrappers::{UnixListenerStream, WatchStream};
@@ -90,7 +91,9 @@ pub(super) fn devices_stay_allocated_across_restarts(cluster: &Cluster) {
     let config = cluster.worker_config();
     let kubelet_dir = Path::new(config["kubeletDir"].as_str().unwrap());
     let wait_for_healthy = |n: &str| {
-        let node = cluster.until("node", "worker-1", |node| node["status"]["allocatable"][RESOURCE] == n);
+        let node = eventually("the healthy devices", || {
+            cluster.object_if("node", "worker-1", |node| node["status"]["allocatable"][RESOURCE] == n)
+        });
         assert_eq!(node["status"]["capacity"][RESOURCE], "2");
     };
     let user = || {
@@ -120,15 +123,20 @@ pub(super) fn devices_stay_allocated_across_restarts(cluster: &Cluster) {
     drop(running);
     wait_for_healthy("0");
     cluster.restart_worker();
-    cluster.wait("the worker", crate::workloads::PATIENCE, || cluster.words("exec first -- touch /tmp/exit").is_ok());
-    cluster.until("pod", "first", |pod| {
-        let status = &pod["status"]["containerStatuses"][0];
-        status["restartCount"] == 1 && status["ready"] == true
+    eventually("the worker", || cluster.words("exec first -- touch /tmp/exit"));
+    eventually("the restart", || {
+        cluster.object_if("pod", "first", |pod| {
+            let status = &pod["status"]["containerStatuses"][0];
+            status["restartCount"] == 1 && status["ready"] == true
+        })
     });
     assert_eq!(widget("first"), "b");
     cluster.put("Pod", "second", user());
-    cluster
-        .until("pod", "second", |pod| condition(pod, "PodScheduled")["message"].to_string().contains("Insufficient"));
+    eventually("the pod to be unschedulable", || {
+        cluster.object_if("pod", "second", |pod| {
+            condition(pod, "PodScheduled")["message"].to_string().contains("Insufficient")
+        })
+    });
 
     // The plugin still prefers the device that is in use.
     let _running = serve(&plugin, &kubelet_dir.join("plugins_registry/widget.sock"));

@@ -3,9 +3,12 @@
 use super::{condition, pod};
 use crate::cluster::{Cluster, IMAGE};
 use serde_json::{Value, json};
+use testkit::eventually;
 
 fn wait_for_verdict(cluster: &Cluster, name: &str, expected: &str) {
-    cluster.until("pod", name, |pod| condition(pod, "PodScheduled")["message"].to_string().contains(expected));
+    eventually(expected, || {
+        cluster.object_if("pod", name, |pod| condition(pod, "PodScheduled")["message"].to_string().contains(expected))
+    });
 }
 
 pub(super) fn a_pod_waits_for_a_node_with_its_handler(cluster: &Cluster) {
@@ -36,7 +39,9 @@ pub(super) fn a_container_gets_its_stop_signal(cluster: &Cluster) {
         json!({"spec": {"os": {"name": "linux"}, "restartPolicy": "Never", "terminationGracePeriodSeconds": 30}});
     objects::patch::merge_patch(&mut signalled, &spec).unwrap();
     cluster.put("Pod", "signalled", signalled);
-    let ended = cluster.until("pod", "signalled", |pod| pod["status"]["phase"] == "Failed");
+    let ended = eventually("the pod to exit", || {
+        cluster.object_if("pod", "signalled", |pod| pod["status"]["phase"] == "Failed")
+    });
     assert_eq!(ended["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"], 7);
 }
 

@@ -5,13 +5,12 @@
 //! `BALSA_KUBELET_VIEW` names a recording from this host.
 
 use crate::cluster::{Cluster, IMAGE};
-use crate::workloads::PATIENCE;
 use objects::ValueExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use testkit::eventually;
 
 const NAMESPACE: &str = "view";
 /// Fields of a status that differ in every run. Only their presence is compared.
@@ -84,19 +83,15 @@ fn observe(kubectl: Kubectl) -> String {
     run(&["create", "namespace", NAMESPACE], "");
     run(&["wait", "--for=create", "serviceaccount/default"], "");
     run(&["create", "-f", "-"], &json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string());
-    let started = Instant::now();
-    let pods = loop {
+    let pods = eventually("the pods to exit", || {
         let list: Value = run(&["get", "pods", "-o", "json"], "").parse().unwrap();
         let has_ended = |pod: &&Value| {
             ["Succeeded", "Failed"].contains(&pod.text("status.phase"))
                 && super::condition(pod, "PodReadyToStartContainers")["status"] == "False"
         };
-        if list.items("items").iter().filter(has_ended).count() == n_pods {
-            break list.items("items").to_vec();
-        }
-        assert!(started.elapsed() < PATIENCE, "{}", run(&["get", "pods"], ""));
-        std::thread::sleep(Duration::from_secs(1));
-    };
+        let n_ended = list.items("items").iter().filter(has_ended).count();
+        if n_ended == n_pods { Ok(list.items("items").to_vec()) } else { Err(run(&["get", "pods"], "")) }
+    });
     let mut text = String::new();
     for pod in &pods {
         let (name, mut status) = (pod.text("metadata.name"), Vec::new());

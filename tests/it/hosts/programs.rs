@@ -2,11 +2,12 @@
 
 use super::{condition, pod};
 use crate::cluster::{Cluster, binary};
-use crate::workloads::{PATIENCE, cluster};
+use crate::workloads::cluster;
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use testkit::{assert_contains, eventually};
 
 const BROKEN: &[u8] = b"#!/bin/sh\nexit 1\n";
 /// A crun that is too old for containerd manages its containers, and creates no new ones.
@@ -34,7 +35,7 @@ fn handlers(node: &Value) -> Vec<&str> {
 fn containerd_is_restarted(cluster: &Cluster, bin: &Path, program: &[u8]) {
     let before = cluster.containerds();
     install(bin, "containerd", program);
-    cluster.wait("a new containerd", PATIENCE, || cluster.containerds().iter().any(|pid| !before.contains(pid)));
+    eventually("a new containerd", || cluster.containerds().iter().any(|pid| !before.contains(pid)));
     cluster.start_pod("upgraded", idle());
 }
 
@@ -46,13 +47,18 @@ fn runc_replaces_a_broken_crun(cluster: &Cluster, bin: &Path, path: &str) {
         let output = Command::new(binary()).env("PATH", path).args(["doctor", "--config"]).arg(config).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
-    cluster.wait("the doctor to name crun", PATIENCE, || doctor().contains("crun cannot start a pod"));
+    eventually("the doctor to name crun", || assert_contains(&doctor(), "crun cannot start a pod"));
     cluster.start_pod("with-runc", idle());
-    cluster.until("node", "worker-1", |node| handlers(node).contains(&"runc") && !handlers(node).contains(&"crun"));
+    eventually("the handlers", || {
+        cluster
+            .object_if("node", "worker-1", |node| handlers(node).contains(&"runc") && !handlers(node).contains(&"crun"))
+    });
     cluster.run(&["exec", "older", "--", "kill", "1"]);
-    let restarted = cluster.until("pod", "older", |pod| {
-        pod["status"]["containerStatuses"][0]["restartCount"] == 1
-            && pod["status"]["containerStatuses"][0]["ready"] == true
+    let restarted = eventually("the restart", || {
+        cluster.object_if("pod", "older", |pod| {
+            pod["status"]["containerStatuses"][0]["restartCount"] == 1
+                && pod["status"]["containerStatuses"][0]["ready"] == true
+        })
     });
     assert_eq!(restarted["status"]["podIP"], older["status"]["podIP"]);
     assert_eq!(cluster.shell("older", "echo alive"), "alive");
@@ -61,12 +67,17 @@ fn runc_replaces_a_broken_crun(cluster: &Cluster, bin: &Path, path: &str) {
 fn a_node_that_cannot_start_pods_receives_none(cluster: &Cluster, bin: &Path) {
     let daemon = cluster.containerds();
     install(bin, "runc", BROKEN);
-    let node = cluster.until("node", "worker-1", |node| {
-        condition(node, "RuntimeUnavailable")["reason"] == "CannotStartPods" && node["spec"]["taints"][0].is_object()
+    let node = eventually("the condition and the taint", || {
+        cluster.object_if("node", "worker-1", |node| {
+            condition(node, "RuntimeUnavailable")["reason"] == "CannotStartPods"
+                && node["spec"]["taints"][0].is_object()
+        })
     });
     assert_eq!(condition(&node, "Ready")["status"], "True");
     cluster.put("Pod", "later", idle());
-    cluster.until("pod", "later", |pod| condition(pod, "PodScheduled")["reason"] == "Unschedulable");
+    eventually("the pod to be unschedulable", || {
+        cluster.object_if("pod", "later", |pod| condition(pod, "PodScheduled")["reason"] == "Unschedulable")
+    });
     assert_eq!(cluster.containerds(), daemon, "containerd was restarted without a working runc");
     std::fs::remove_file(bin.join("runc")).unwrap();
     cluster.ready("later", &Value::Null);

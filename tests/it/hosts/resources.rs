@@ -2,8 +2,8 @@
 
 use super::{condition, pod};
 use crate::cluster::Cluster;
-use crate::workloads::PATIENCE;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 /// Prints the CPU quota and the memory limit of the container, with either version of cgroups.
 const LIMITS: &str = "cd /sys/fs/cgroup; if [ -e cpu.max ]; then echo $(cut -d' ' -f1 cpu.max) $(cat memory.max); \
@@ -19,9 +19,11 @@ fn resize(cluster: &Cluster, name: &str, resources: &Value) {
 }
 
 fn wait_for_size(cluster: &Cluster, name: &str, resources: &Value) -> Value {
-    cluster.until("pod", name, |pod| {
-        pod["status"]["containerStatuses"][0]["resources"] == *resources
-            && ["PodResizePending", "PodResizeInProgress"].iter().all(|ty| condition(pod, ty).is_null())
+    eventually("the new size", || {
+        cluster.object_if("pod", name, |pod| {
+            pod["status"]["containerStatuses"][0]["resources"] == *resources
+                && ["PodResizePending", "PodResizeInProgress"].iter().all(|ty| condition(pod, ty).is_null())
+        })
     })
 }
 
@@ -35,7 +37,9 @@ pub(super) fn a_pod_is_resized_without_a_restart(cluster: &Cluster) {
     // A limit below the usage waits until the memory is free.
     cluster.shell("sized", "dd if=/dev/zero of=/dev/shm/data bs=1M count=20 2>/dev/null");
     resize(cluster, "sized", &size("100m", "16Mi"));
-    cluster.until("pod", "sized", |pod| condition(pod, "PodResizeInProgress")["reason"] == "Error");
+    eventually("the resize to be delayed", || {
+        cluster.object_if("pod", "sized", |pod| condition(pod, "PodResizeInProgress")["reason"] == "Error")
+    });
     assert_eq!(cluster.shell("sized", &format!("{LIMITS}; rm /dev/shm/data")), "10000 33554432");
     let after = wait_for_size(cluster, "sized", &size("100m", "16Mi"));
     let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
@@ -52,7 +56,9 @@ pub(super) fn a_resize_that_does_not_fit_waits(cluster: &Cluster) {
     }
     for (percent, reason) in [(200, "Infeasible"), (80, "Deferred")] {
         resize(cluster, "growing", &request(percent));
-        let waiting = cluster.until("pod", "growing", |pod| condition(pod, "PodResizePending")["reason"] == reason);
+        let waiting = eventually(reason, || {
+            cluster.object_if("pod", "growing", |pod| condition(pod, "PodResizePending")["reason"] == reason)
+        });
         assert_eq!(waiting["status"]["containerStatuses"][0]["resources"], request(30));
     }
     cluster.words("delete pod neighbour").unwrap();
@@ -91,13 +97,14 @@ pub(super) fn limits_of_the_host_are_enforced(cluster: &Cluster) {
         let text = text.or_else(|_| std::fs::read_to_string(format!("/sys/fs/cgroup/{controller}/balsa/{tag}/{v1}")));
         text.unwrap().trim().parse().unwrap_or(i64::MAX)
     };
-    cluster.wait("the limit of all pods", PATIENCE, || {
+    eventually("the limit of all pods", || {
         let node = cluster.object("node", "worker-1");
         let [capacity, allocatable] =
             ["capacity", "allocatable"].map(|list| objects::needs::amounts(&node["status"][list])["memory"]);
-        allocatable == capacity - (1 << 30) && read("memory.max", "memory", "memory.limit_in_bytes") == allocatable
+        assert_eq!(allocatable, capacity - (1 << 30));
+        assert_eq!(read("memory.max", "memory", "memory.limit_in_bytes"), allocatable);
+        assert!(read("besteffort/cpu.weight", "cpu", "besteffort/cpu.shares") <= 2);
     });
-    assert!(read("besteffort/cpu.weight", "cpu", "besteffort/cpu.shares") <= 2);
 }
 
 pub(super) fn a_restart_removes_the_cgroup_of_an_unfinished_start(cluster: &Cluster) {
@@ -109,7 +116,7 @@ pub(super) fn a_restart_removes_the_cgroup_of_an_unfinished_start(cluster: &Clus
     let unused = class.join("pod0f8fad5b-d9cb-469f-a165-70867728950e");
     std::fs::create_dir(&unused).unwrap();
     cluster.restart_worker();
-    cluster.wait("the unused cgroup to be removed", PATIENCE, || !unused.exists());
+    eventually("the unused cgroup to be removed", || !unused.exists());
     assert!(class.join(format!("pod{}", running["metadata"]["uid"].as_str().unwrap())).exists());
     cluster.ok(&["delete", "pod", "bystander"]);
 }

@@ -2,9 +2,9 @@
 
 use super::pod;
 use crate::cluster::Cluster;
-use crate::workloads::PATIENCE;
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
+use testkit::{assert_empty, eventually};
 
 pub(super) fn pods_stop_by_priority_and_return(cluster: &Cluster) {
     let dir = cluster.dir.join("shutdown");
@@ -31,7 +31,7 @@ pub(super) fn pods_stop_by_priority_and_return(cluster: &Cluster) {
     let worker = || crate::cluster::processes(&[&format!("{}/nodes/worker-1/config.yaml", cluster.dir.display())]);
     let pid = nix::unistd::Pid::from_raw(worker()[0].parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
-    cluster.wait("the worker to exit", PATIENCE, || worker().is_empty());
+    eventually("the worker to exit", || assert_empty(worker()));
     assert_eq!(std::fs::read_to_string(dir.join("order")).unwrap(), ".\nhigh.\nhigh.\n");
     let job = cluster.object("pod", "job");
     assert_eq!([&job["status"]["phase"], &job["status"]["reason"]], ["Failed", "Terminated"]);

@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use testkit::{assert_contains, eventually};
 
 pub(super) struct Engine {
     script: Child,
@@ -78,8 +79,11 @@ fn a_pushed_image_runs_under_its_name(cluster: &Cluster, engine: &Engine, site: 
     cluster.kubectl(&["run", "pushed", "--image", &image], "");
     cluster.ready("pushed", &Value::Null);
     cluster.kubectl(&["-n", "kube-public", "run", "guest", "--image", &image], "");
-    cluster.wait("the denial", crate::workloads::PATIENCE, || {
-        cluster.ok(&["get", "events", "-n", "kube-public", "-o", "json"]).contains("may not pull from default/site")
+    eventually("the denial", || {
+        assert_contains(
+            &cluster.ok(&["get", "events", "-n", "kube-public", "-o", "json"]),
+            "may not pull from default/site",
+        )
     });
 }
 

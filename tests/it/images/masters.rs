@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use testkit::{assert_contains, eventually};
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 
@@ -35,7 +36,7 @@ fn curl(group: &Group, master: &str, path: &str, rest: &str) -> Result<String, S
 fn start(masters: &[&str]) -> Group {
     let group = Group::of(masters);
     group.ok(&["image", "login", "--cert-dir", group.dir.path().to_str().unwrap()]);
-    group.wait("the namespace", || group.run(&["get", "namespace", "default"]).status.success());
+    eventually("the namespace", || group.run(&["get", "namespace", "default"]).status.success());
     group
 }
 
@@ -122,18 +123,25 @@ fn no_tag_lacks_its_layers_after_kills_removals_and_restores() {
     let has_partial = || shell(group, "ls m1/image-layers").unwrap().contains("partial");
     std::thread::scope(|scope| {
         let slow = scope.spawn(|| second.upload(group, "m1", "--limit-rate 200k"));
-        group.wait("the upload", has_partial);
+        eventually("the upload", has_partial);
         group.kill("m1");
         slow.join().unwrap().unwrap_err();
     });
-    group.wait("the tag to be rejected", || second.tag(group, "m2").unwrap_err().contains("MANIFEST_BLOB_UNKNOWN"));
+    let tagged = eventually("the tag to be rejected", || match second.tag(group, "m2") {
+        Err(error) if !error.contains("MANIFEST_BLOB_UNKNOWN") => Err(error),
+        tagged => Ok(tagged),
+    });
+    tagged.expect_err("the image lacks its layer");
     second.upload(group, "m2", "").unwrap();
     assert_eq!(group.json(&["image", "prune"])["layers"], 0);
     second.tag(group, "m3").unwrap();
     group.kill("m2");
     [&first, &second].into_iter().for_each(|image| _ = image.pull(group, "m3").unwrap());
     group.start("m1");
-    group.wait("the new copy", || group.run(&["image", "list"]).status.success() && copies(group) == [2, 2]);
+    eventually("the new copy", || {
+        assert!(group.run(&["image", "list"]).status.success());
+        assert_eq!(copies(group), [2, 2]);
+    });
     assert!(!has_partial());
     backups_have_the_layers_on_request(group, &first);
 }
@@ -147,18 +155,21 @@ fn the_last_copy_is_not_removed(group: &Group) {
     }
     group.adopt("m1");
     group.wait_voters(&MASTERS);
-    group.wait("the report", || group.ok(&["status"]).contains("1 have TOO FEW COPIES"));
+    eventually("the report", || assert_contains(&group.ok(&["status"]), "1 have TOO FEW COPIES"));
     assert!(group.refused(&["members", "remove", "m1"]).contains("balsa.internal/default/app:first"));
     group.configure("m4", json!({"server": join["server"], "token": join["token"], "replaces": "m1"}));
     group.start("m4");
-    group.wait("the rejection", || group.log("m4").contains("balsa.internal/default/app:first"));
+    eventually("the rejection", || assert_contains(&group.log("m4"), "balsa.internal/default/app:first"));
     group.kill("m4");
     for master in &MASTERS[1..] {
         group.stop(master);
         group.configure(master, join.clone());
         group.start(master);
     }
-    group.wait("the copies", || group.ok(&["status"]).contains("enough copies") && copies(group) == [3]);
+    eventually("the copies", || {
+        assert_contains(&group.ok(&["status"]), "enough copies");
+        assert_eq!(copies(group), [3]);
+    });
 }
 
 fn backups_have_the_layers_on_request(group: &Group, image: &Image) {
@@ -192,6 +203,8 @@ fn an_incomplete_backup_replaces_no_other(group: &Group, whole: &str) {
     group.configure_with("m1", json!({}), json!({"backup": backup}));
     group.start("m1");
     group.leader();
-    group.wait("three backups", || std::fs::read_dir(&directory).unwrap().count() >= 3);
-    assert!(group.ok(&["status"]).contains("the last backup lacks image layers"));
+    eventually("three backups", || {
+        assert!(std::fs::read_dir(&directory).unwrap().count() >= 3);
+        assert_contains(&group.ok(&["status"]), "the last backup lacks image layers");
+    });
 }

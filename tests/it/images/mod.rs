@@ -12,6 +12,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
+use testkit::eventually;
 
 /// The standard output of a program, or all its output if it fails. It uses no proxy.
 fn run(command: &mut Command) -> Result<String, String> {
@@ -31,7 +32,7 @@ fn reconfigure(cluster: &Cluster, member: &str, change: impl Fn(&mut serde_json:
     cluster.dev(&["kill", member]);
     cluster.dev(&["start", member]);
     let ready = ["wait", "nodes", "--all", "--for=condition=Ready"];
-    cluster.wait("the nodes", crate::workloads::PATIENCE, || cluster.try_kubectl(&ready, "").is_ok());
+    eventually("the nodes", || cluster.try_kubectl(&ready, ""));
 }
 
 fn address(cluster: &Cluster, member: &str) -> String {

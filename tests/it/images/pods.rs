@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, binary};
 use crate::workloads::{cluster, template};
 use serde_json::Value;
 use std::process::Command;
+use testkit::{assert_contains, eventually};
 
 const IMAGE: &str = "balsa.internal/shop/tools:1";
 
@@ -60,7 +61,7 @@ fn a_cached_image_of_another_namespace_needs_a_grant() {
         ("with-port", "balsa.internal:443/shop/tools:1", "without a port"),
     ] {
         start(name, image);
-        cluster.wait(why, crate::workloads::PATIENCE, || cluster.json(&["get", "events"]).to_string().contains(why));
+        eventually(why, || assert_contains(&cluster.json(&["get", "events"]).to_string(), why));
     }
     assert_eq!(cluster.running().len(), 1);
 

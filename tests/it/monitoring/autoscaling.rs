@@ -2,9 +2,10 @@
 
 use super::{http, prometheus};
 use crate::cluster::Cluster;
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use testkit::{assert_contains, assert_empty, eventually};
 
 fn deploy(cluster: &Cluster, name: &str, script: &str, least: u32, metric: Value) {
     let mut pod = template(name, script);
@@ -19,29 +20,43 @@ fn deploy(cluster: &Cluster, name: &str, script: &str, least: u32, metric: Value
 }
 
 fn reaches(cluster: &Cluster, name: &str, replicas: u32) {
-    cluster.until("hpa", name, |_| cluster.object("deployment", name)["spec"]["replicas"] == replicas);
+    eventually(&format!("the autoscaler of {name}"), || {
+        assert_eq!(
+            cluster.object("deployment", name)["spec"]["replicas"],
+            replicas,
+            "{:#}",
+            cluster.object("hpa", name)
+        );
+    });
 }
 
 pub(super) fn replicas_follow_cpu(cluster: &Cluster) {
     let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
     deploy(cluster, "cpu", "while :; do [ -e /busy ] || sleep 1; done", 1, metric);
-    cluster.until("hpa", "cpu", |hpa| {
-        hpa["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"]
-            .as_i64()
-            .is_some_and(|percent| percent < 40)
+    eventually("a low CPU usage", || {
+        cluster.object_if("hpa", "cpu", |hpa| {
+            hpa["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"]
+                .as_i64()
+                .is_some_and(|percent| percent < 40)
+        })
     });
     reaches(cluster, "cpu", 1);
-    cluster.wait("one pod", PATIENCE, || cluster.items("pods", "app=cpu").len() == 1);
-    let first = cluster.items("pods", "app=cpu")[0]["metadata"]["name"].as_str().unwrap().to_string();
+    let first = eventually("one pod", || {
+        let pods = cluster.items("pods", "app=cpu");
+        assert_eq!(pods.len(), 1);
+        pods[0]["metadata"]["name"].as_str().map(String::from)
+    });
     cluster.ok(&["exec", &first, "--", "touch", "/busy"]);
     let started = Instant::now();
-    cluster.until("deployment", "cpu", |deployment| deployment["spec"]["replicas"] != 1);
+    eventually("more replicas", || {
+        cluster.object_if("deployment", "cpu", |deployment| deployment["spec"]["replicas"] != 1)
+    });
     eprintln!("the autoscaler reacted to CPU load after {:.1?}", started.elapsed());
     reaches(cluster, "cpu", 3);
-    assert!(
-        cluster.kubectl(&["top", "pods"], "").contains(&first)
-            && cluster.kubectl(&["top", "nodes"], "").contains("worker-3")
-    );
+    eventually("the usage", || {
+        assert_contains(&cluster.kubectl(&["top", "pods"], ""), &first);
+        assert_contains(&cluster.kubectl(&["top", "nodes"], ""), "worker-3");
+    });
     cluster.ok(&["exec", &first, "--", "rm", "/busy"]);
     reaches(cluster, "cpu", 1);
 }
@@ -63,16 +78,20 @@ pub(super) fn replicas_follow_requests_from_zero(cluster: &Cluster) {
         json!({"type": "Object", "object": object}),
     );
     reaches(cluster, "shop", 0);
-    cluster.wait("no pod", PATIENCE, || cluster.items("pods", "app=shop").is_empty());
+    eventually("no pod", || assert_empty(cluster.items("pods", "app=shop")));
     let (proxy, started) = ((cluster.node_ip("worker-2"), 80).into(), Instant::now());
-    let get = || assert_eq!(http(proxy, "GET / HTTP/1.0\r\nHost: shop", "").unwrap(), (200, "open\n".into()));
-    get();
+    let get = || http(proxy, "GET / HTTP/1.0\r\nHost: shop", "").map_err(|error| error.to_string());
+    let open = Ok((200, "open\n".to_string()));
+    assert_eq!(get(), open);
     eprintln!("the first request to a Deployment at zero was served after {:.1?}", started.elapsed());
-    cluster.wait("three replicas", PATIENCE, || {
-        (0..10).for_each(|_| get());
+    let mut failures = Vec::new();
+    eventually("three replicas", || {
+        failures.extend((0..10).map(|_| get()).filter(|response| *response != open));
+        // Paces the load.
         std::thread::sleep(Duration::from_millis(300));
-        cluster.object("deployment", "shop")["spec"]["replicas"] == 3
+        !failures.is_empty() || cluster.object("deployment", "shop")["spec"]["replicas"] == 3
     });
+    assert_empty(failures);
     reaches(cluster, "shop", 0);
 }
 

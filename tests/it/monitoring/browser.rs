@@ -1,13 +1,12 @@
 //! Headless Chromium, driven through the DevTools protocol on a pipe.
 
 use super::Running;
-use crate::workloads::PATIENCE;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
-use std::time::Duration;
+use testkit::eventually;
 
 pub(crate) struct Browser {
     process: Running,
@@ -79,16 +78,14 @@ impl Browser {
     }
 
     pub(crate) fn wait_for(&mut self, text: &str) {
-        let shown = testkit::poll(PATIENCE / 2, Duration::from_millis(200), || {
+        eventually(&format!("the page to show {text:?}"), || {
             let shown = self.run("document.body.innerText");
-            if shown.as_str().is_some_and(|shown| shown.contains(text)) { Ok(()) } else { Err(shown) }
+            assert!(shown.as_str().is_some_and(|shown| shown.contains(text)), "{shown}\n{:?}", self.errors);
         });
-        shown.unwrap_or_else(|shown| panic!("the page does not show {text:?}: {shown}\n{:?}", self.errors));
     }
 
     pub(crate) fn wait_until(&mut self, condition: &str) {
-        let holds = testkit::holds_within(PATIENCE / 2, Duration::from_millis(200), || self.run(condition) == true);
-        assert!(holds, "still false: {condition}");
+        eventually(condition, || assert_eq!(self.run(condition), true));
     }
 
     /// Saves the page in light and dark, if `BALSA_SCREENSHOTS` names a directory.

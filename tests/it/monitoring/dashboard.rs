@@ -3,10 +3,11 @@
 use super::browser::Browser;
 use super::{Running, http};
 use crate::cluster::{Cluster, binary};
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use testkit::eventually;
 
 const HTML: &str = "<img src=x onerror=document.title=1><b id=injected>bold</b>";
 
@@ -120,7 +121,7 @@ fn a_pod_is_deleted_from_the_page_of_its_service(cluster: &Cluster, browser: &mu
     let name = question.trim_start_matches("Delete the pod default/").trim_end_matches('?');
     assert!(pods().contains(name), "{question}");
     press(browser, question, 0);
-    cluster.wait("the pod to be deleted", PATIENCE, || !pods().contains(name));
+    eventually("the pod to be deleted", || !pods().contains(name));
 }
 
 pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
@@ -197,8 +198,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     browser.run("location.hash = '#/cluster'");
     let old = cluster.leader();
     cluster.dev(&["kill", &old]);
-    cluster.wait("a new leader", PATIENCE, || ![old.as_str(), ""].contains(&cluster.leader().as_str()));
-    browser.wait_for(&format!("Leader\n{}", cluster.leader()));
+    browser.wait_for(&format!("Leader\n{}", cluster.next_leader(&old)));
     browser.wait_for("Unreachable");
     press(browser, "Cordon worker-3", 0);
     browser.wait_for("Cordoned");
@@ -208,13 +208,15 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     browser.wait_for("Autoscalers");
     browser.capture("workloads");
     press(browser, "Scale default/web", 2);
-    cluster.until("deployment", "web", |web| web["spec"]["replicas"] == 2);
+    eventually("the new scale", || cluster.object_if("deployment", "web", |web| web["spec"]["replicas"] == 2));
     for (question, revision, is_restarted) in
         [("Restart the pods of default/web", "2", true), ("Roll default/web back", "3", false)]
     {
         press(browser, question, 0);
-        let web = cluster.until("deployment", "web", |web| {
-            web["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == revision
+        let web = eventually("the new revision", || {
+            cluster.object_if("deployment", "web", |web| {
+                web["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == revision
+            })
         });
         assert_eq!(web["spec"]["template"]["metadata"]["annotations"].is_object(), is_restarted);
     }

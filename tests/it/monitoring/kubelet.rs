@@ -1,9 +1,10 @@
 //! What monitoring stacks expect of a kubelet: its port, its pages and its log directories.
 
 use crate::cluster::Cluster;
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::{Value, json};
 use std::process::Command;
+use testkit::eventually;
 
 /// The status and the body of a request to a worker's own port.
 fn get(cluster: &Cluster, path: &str, token: &str) -> (String, String) {
@@ -56,7 +57,7 @@ pub(super) fn pages_and_logs_are_where_a_kubelet_has_them(cluster: &Cluster) {
 
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().trim_start_matches("containerd://");
     let link = format!("/var/log/containers/watched_default_c-{id}.log");
-    cluster.wait("the link", PATIENCE, || std::fs::read_to_string(&link).is_ok_and(|log| log.contains("first line")));
+    eventually("the link", || std::fs::read_to_string(&link).is_ok_and(|log| log.contains("first line")));
     assert!(std::fs::canonicalize(&link).unwrap().starts_with("/var/log/pods"));
     cluster.ok(&["delete", "pod/watched"]);
 }

@@ -1,8 +1,9 @@
 //! Searches across nodes and rotated files, `kubectl attach` and `kubectl debug`.
 
 use crate::cluster::{Cluster, IMAGE};
-use crate::workloads::{PATIENCE, template};
+use crate::workloads::template;
 use serde_json::Value;
+use testkit::{assert_contains, eventually};
 
 /// 12,000 lines of 1 KB are more than one log file holds.
 const N_LINES: usize = 12_000;
@@ -19,15 +20,14 @@ pub(super) fn a_search_returns_every_line_across_a_rotation(cluster: &Cluster) {
     }
     let search =
         |pattern: &str| cluster.ok(&["logs", "-l", "app=talker", "--grep", pattern, "--since", "10m", "--timestamps"]);
-    cluster.wait("the last lines", PATIENCE, || search("^end$").lines().count() == 3);
+    eventually("the last lines", || assert_eq!(search("^end$").lines().count(), 3));
     let rotated = || {
         std::process::Command::new("sh")
             .args(["-c", r#"ls "$0"/*/*/logs/*/*/0.log.*"#])
             .arg(cluster.dir.join("nodes"))
             .output()
     };
-    cluster
-        .wait("the rotation", PATIENCE, || String::from_utf8(rotated().unwrap().stdout).unwrap().lines().count() >= 3);
+    eventually("the rotation", || String::from_utf8(rotated().unwrap().stdout).unwrap().lines().count() >= 3);
     assert_eq!(cluster.kubectl(&["logs", "talker-1"], "").lines().count(), N_LINES + 1);
     cluster.kubectl(&["delete", "pod", "talker-3"], "");
 
@@ -51,7 +51,7 @@ pub(super) fn a_new_namespace_lacks_the_logs_of_its_predecessor(cluster: &Cluste
         let mut pod = template(name, &format!("echo said by the {name} tenant; exec sleep 9999"));
         pod["metadata"]["namespace"] = "reused".into();
         cluster.put("Pod", name, pod);
-        cluster.wait("the tenant's line", PATIENCE, || search(&["-n", "reused"]).contains(name));
+        eventually("the tenant's line", || assert_contains(&search(&["-n", "reused"]), name));
     };
     start("first");
     // Creation times are in whole seconds.
@@ -75,11 +75,13 @@ pub(super) fn containers_can_be_attached_and_debugged(cluster: &Cluster) {
         &["debug", "patient", "-i", "--profile=general", "--target=c", "-c", "doctor", &image, "--", "sh"],
         "ps\nexit\n",
     );
-    cluster.wait("the list of processes", PATIENCE, || {
-        cluster.ok(&["logs", "patient", "-c", "doctor"]).contains("sleep 4321")
+    eventually("the list of processes", || {
+        assert_contains(&cluster.ok(&["logs", "patient", "-c", "doctor"]), "sleep 4321")
     });
-    let pod = cluster.until("pod", "patient", |pod| {
-        pod["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"] == 0
+    let pod = eventually("the debugger to exit", || {
+        cluster.object_if("pod", "patient", |pod| {
+            pod["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"] == 0
+        })
     });
     assert_eq!(pod["status"]["phase"], "Running");
 }

@@ -2,12 +2,12 @@
 
 use super::{Running, http};
 use crate::cluster::Cluster;
-use crate::workloads::PATIENCE;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use testkit::eventually;
 
 pub(crate) struct Server {
     pub(super) address: SocketAddr,
@@ -82,7 +82,7 @@ impl Server {
     }
 
     pub(super) fn has_valid_metrics_and_alerts_without_a_leader(&self, cluster: &Cluster) {
-        cluster.wait("six targets", PATIENCE, || self.query("up == 1").len() == 6);
+        eventually("six targets", || assert_eq!(self.query("up == 1").len(), 6));
         self.promtool(&["config", "prometheus.yml"], Stdio::null());
         for path in ["/metrics", "/api/v1/nodes/worker-2/metrics"] {
             std::fs::write(self.dir.join("scrape"), cluster.kubectl(&["get", "--raw", path], "")).unwrap();
@@ -102,7 +102,9 @@ impl Server {
         assert!(!is_firing());
         cluster.dev(&["kill", "master-1"]);
         cluster.dev(&["kill", "master-2"]);
-        cluster.wait("the alert", PATIENCE, is_firing);
-        assert_eq!(self.query("balsa_raft_has_leader == 0").len(), 1, "the last master still serves its metrics");
+        eventually("the alert", || {
+            assert!(is_firing());
+            assert_eq!(self.query("balsa_raft_has_leader == 0").len(), 1, "the last master still serves its metrics");
+        });
     }
 }

@@ -4,7 +4,7 @@ use super::{REGISTRY_PORT, start_registry, write_project, write_stock_image};
 use crate::cluster::{Cluster, binary};
 use crate::images::{address, page, reconfigure, run};
 use crate::monitoring::Running;
-use crate::workloads::{PATIENCE, cluster};
+use crate::workloads::cluster;
 use edits::{Entrance, Outcome, Project, Run, World};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use testkit::eventually;
 
 const KINDS: &str = "ingresses,services,deployments,daemonsets,jobs,networkpolicies,persistentvolumeclaims";
 
@@ -150,7 +151,7 @@ impl World for OnCluster {
         }
         let is_own =
             |pod: &Value| pod["spec"]["containers"][0]["name"] == service && pod["status"]["phase"] == "Running";
-        self.cluster.wait("the service to stop", PATIENCE, || !self.items(project, "pods").iter().any(is_own));
+        eventually("the service to stop", || !self.items(project, "pods").iter().any(is_own));
     }
 
     fn page(&mut self, project: &str, entrance: &Entrance) -> Option<String> {
