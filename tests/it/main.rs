@@ -12,6 +12,7 @@ mod ecosystem;
 mod encryption;
 mod failover;
 mod faults;
+mod frozen;
 mod group;
 mod grpc;
 mod hosts;
