@@ -6,6 +6,7 @@ mod accidents;
 mod chaos;
 mod client;
 mod cluster;
+mod cold_start;
 mod containment;
 mod dev;
 mod ecosystem;
