@@ -34,7 +34,7 @@ fn every_earlier_level_is_recorded() {
     let version: Value = serde_json::from_str(&version).unwrap();
     let current = version["featureLevel"].as_u64().unwrap();
     let missing = u64::from(levels(1).last().unwrap_or(0)) + 1;
-    assert!(missing >= current, "level {missing} is not recorded; run `cargo xtask freeze {missing}`");
+    assert!(missing >= current, "level {missing} is not recorded; run `cargo xtask freeze`");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn the_target_of_a_move_reads_its_journal_and_keeps_its_copy() {
 fn the_status_of_a_volume_backup_parses() {
     for level in levels(VOLUME_BACKUP_SINCE) {
         let recorded = recorded(level, OBJECTS);
-        let status = backup::Status::of(&recorded["PersistentVolumeClaim shop/notes"]);
+        let status = backup::Status::of(&recorded["PersistentVolumeClaim shop/notes"]).unwrap();
         assert!(!status.id.is_empty(), "level {level}: {status:?}");
         assert!(status.succeeded_ms > 0, "level {level}: {status:?}");
         // Otherwise the request `balsa.dev/backup-now` would start another backup.
@@ -121,7 +121,7 @@ fn the_status_of_a_volume_backup_parses() {
 fn the_record_of_a_move_parses() {
     for level in levels(MOVE_SINCE) {
         let recorded = recorded(level, OBJECTS);
-        let record = recorded.values().find_map(|object| Move::of(Object::of(object)));
+        let record = recorded.values().find_map(|object| Move::of(Object::of(object)).unwrap());
         let record = record.unwrap_or_else(|| panic!("level {level} has no readable record of a move"));
         assert_eq!(record.phase, Phase::Copying);
         assert_eq!(record.from, "worker-1");

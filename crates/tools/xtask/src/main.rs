@@ -57,6 +57,8 @@ cargo xtask test [--long] -- FILTER
                             the tests of either tier whose names contain FILTER,
                             on the test build, or the release build with --long
 cargo xtask generate        rewrites every generated file
+cargo xtask freeze          records the data of the previous release in
+                            tests/frozen (as root)
 cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             field sets, and generate odd objects and CEL
                             expressions, side by side (600 s for each crate)
@@ -150,6 +152,7 @@ fn main() -> Result<()> {
         ["test", flags @ ..] => test::run(flags, false),
         ["soak", flags @ ..] => test::run(flags, true),
         ["generate"] => test::generate(),
+        ["freeze"] => older_versions::freeze(),
         ["vm", names @ ..] => {
             if std::env::var_os("BALSA_BINARY").is_none() {
                 build_binaries(&setup::prepare_local(Purpose::Build)?, &["balsa"])?;

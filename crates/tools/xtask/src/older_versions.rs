@@ -1,37 +1,39 @@
-//! Builds the released versions that the upgrade tests start from, and keeps them in the cache.
+//! Builds the previous release, which the upgrade tests start from, and records its data.
 
 use crate::{cargo, root, setup, step, target_dir};
-use anyhow::{Context, Result};
+use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Each released feature level, and its commit.
-const RELEASES: [(u32, &str); 5] = [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f"), (4, "23cc3a5"), (5, "d71ca61")];
+/// The only release that can run in one cluster with this version.
+pub(crate) const PREVIOUS: Release = Release { level: 6, commit: "d475446" };
+/// Names a build of the previous release, for the tests and for this program.
+pub(crate) const VARIABLE: &str = "BALSA_PREVIOUS_BINARY";
 
-/// The variables that name the builds from which the long tier upgrades a cluster.
-pub(crate) fn binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
-    RELEASES.into_iter().map(|(level, _)| Ok((variable(level), binary(setup, level)?))).collect()
+pub(crate) struct Release {
+    pub(crate) level: u32,
+    pub(crate) commit: &'static str,
 }
 
-/// The build of one level: the one that its variable names, or else the one in the cache.
-pub(crate) fn binary(setup: &setup::Setup, level: u32) -> Result<PathBuf> {
-    match std::env::var_os(variable(level)) {
+/// The build of the previous release: the one that `VARIABLE` names, or else the one in the cache.
+pub(crate) fn previous(setup: &setup::Setup) -> Result<PathBuf> {
+    match std::env::var_os(VARIABLE) {
         Some(path) => Ok(path.into()),
-        None => build(setup, level, commit(level)?),
+        None => build(setup, &PREVIOUS),
     }
 }
 
-pub(crate) fn commit(level: u32) -> Result<&'static str> {
-    let release = RELEASES.into_iter().find(|(released, _)| *released == level);
-    release.map(|(_, commit)| commit).with_context(|| format!("feature level {level} is not released"))
-}
-
-fn variable(level: u32) -> String {
-    format!("BALSA_LEVEL_{level}_BINARY")
+/// `cargo xtask freeze`: records the data of the previous release in `tests/frozen`.
+pub(crate) fn freeze() -> Result<()> {
+    let binary = previous(&setup::prepare_local(setup::Purpose::Test)?)?;
+    let mut record = Command::new(root().join("tests/frozen/record.sh"));
+    record.arg(binary).env("PATH", setup::path_for_tests(true)?);
+    step(&format!("recording the data of feature level {}", PREVIOUS.level), "a minute", &mut record)
 }
 
 /// Builds in this version's target directory, to reuse its dependencies. That removes this version's binary.
-fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
+fn build(setup: &setup::Setup, release: &Release) -> Result<PathBuf> {
+    let Release { level, commit } = release;
     let cache = setup::cache()?;
     let (kept, source) = (cache.join(format!("balsa-level-{level}")), cache.join("older-source"));
     if kept.exists() {
@@ -41,10 +43,6 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
         std::fs::remove_dir_all(&source)?;
     }
     export(commit, &[], &source)?;
-    if level < 3 {
-        // These build scripts do not link a shared RocksDB.
-        std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
-    }
 
     let mut build = cargo(setup);
     build.args(["build", "--release", "--workspace", "--locked", "--bin", "balsa"]);

@@ -145,12 +145,9 @@ fn build_for(target: &Target, Source { version, packaging }: &Source, out: &Path
     for script in ["postinst", "prerm"] {
         write(&tree.join("DEBIAN").join(script), source(script)?, 0o755)?;
     }
-    // Level 5 has none.
-    if packaging.join("debian/ufw-profiles").exists() {
-        write(&tree.join(UFW_PROFILES), source("ufw-profiles")?, 0o644)?;
-        write(&tree.join("DEBIAN/conffiles"), format!("/{UFW_PROFILES}\n"), 0o644)?;
-        run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &tree.join("etc")])?;
-    }
+    write(&tree.join(UFW_PROFILES), source("ufw-profiles")?, 0o644)?;
+    write(&tree.join("DEBIAN/conffiles"), format!("/{UFW_PROFILES}\n"), 0o644)?;
+    run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &tree.join("etc")])?;
     std::fs::set_permissions(tree.join("DEBIAN"), std::fs::Permissions::from_mode(0o755))?;
     let deb = out.join(format!("balsa_{version}_{}.deb", architecture));
     run_tool("dpkg-deb", &[&"--root-owner-group", &"-Zgzip", &"-z6", &"--build", &tree, &deb])?;

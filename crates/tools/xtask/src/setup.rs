@@ -113,7 +113,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 32] = [
+    let table: [(Purpose, bool, &[&str]); 33] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -152,6 +152,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
         (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
         (Purpose::Test, exists("rsync") && exists("setfacl") && exists("setfattr"), &["rsync", "acl", "attr"]),
+        (Purpose::Test, exists("xz"), &["xz-utils"]),
         (Purpose::Test, exists("pebble"), &["pebble"]),
         (Purpose::Test, exists("buildah") && exists("skopeo") && exists("openssl"), &["buildah", "skopeo", "openssl"]),
         (Purpose::Test, exists("docker-registry") && exists("iptables"), &["docker-registry", "iptables"]),

@@ -159,9 +159,7 @@ impl Runner {
         build_cache::guarded(&target_dir().join("debug"), || step("the test build", takes, &mut build))?;
         let mut programs = target_dir().join("debug");
         if matches!(tier, Tier::Long | Tier::Soak) {
-            for (name, path) in older_versions::binaries(&self.setup)? {
-                self.set(&name, path);
-            }
+            self.set(older_versions::VARIABLE, older_versions::previous(&self.setup)?);
             if tier == Tier::Soak {
                 self.set("BALSA_KUBERNETES", crate::compare::kubernetes()?);
                 self.set("BALSA_ETCD", crate::etcd::for_kubernetes()?);
