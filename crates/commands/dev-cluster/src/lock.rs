@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 /// How long a verb that is done in a moment waits for another such verb.
 pub(super) const BRIEF: Duration = Duration::from_secs(10);
 
+/// Addresses and ports belong to a network namespace, and all of its processes can lock this file, whatever their user.
+const NETWORK_NAMESPACE: &str = "/proc/self/ns/net";
+/// Twice the time that `up` waits for its first master.
+const SUBNETS_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Held until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lock {
@@ -16,6 +21,26 @@ pub(super) struct Lock {
 }
 
 impl Lock {
+    /// Keeps other clusters of this host from choosing a subnet or ports, until this cluster visibly uses its own.
+    pub(super) fn take_subnets() -> Result<Lock> {
+        let namespace = File::open(NETWORK_NAMESPACE).with_context(|| format!("opening {NETWORK_NAMESPACE}"))?;
+        let deadline = Instant::now() + SUBNETS_TIMEOUT;
+        loop {
+            match namespace.try_lock() {
+                Ok(()) => return Ok(Lock { _folder: namespace }),
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                Err(TryLockError::WouldBlock) => {
+                    bail!("another `balsa dev up` is creating a cluster on this host; try again after it finishes")
+                }
+                Err(TryLockError::Error(error)) => {
+                    return Err(error).with_context(|| format!("locking {NETWORK_NAMESPACE}"));
+                }
+            }
+        }
+    }
+
     /// Locks the cluster in `dir`, which is there; fails when another holds the lock for longer than
     /// `patience`.
     pub(super) fn take(dir: &Path, patience: Duration) -> Result<Lock> {
@@ -62,6 +87,13 @@ mod tests {
         let waiting = std::thread::spawn(move || Lock::take(&path, Duration::from_secs(20)).map(drop));
         drop(held);
         waiting.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn one_cluster_of_a_host_chooses_its_subnet_at_a_time() {
+        let _held = Lock::take_subnets().unwrap();
+        let other = File::open(NETWORK_NAMESPACE).unwrap();
+        assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
     }
 
     #[test]

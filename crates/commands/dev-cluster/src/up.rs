@@ -153,6 +153,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     let started = Instant::now();
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let _lock = Lock::take(dir, Duration::ZERO)?;
+    let subnets = Lock::take_subnets()?;
     let cluster = Cluster::plan(dir, runtime, asked)?;
     let progress = Progress::start("Creating the cluster");
     // A cluster that was complete once is never initialized again, even if a master lost its disk.
@@ -171,6 +172,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
             );
         }
         drop(progress);
+        drop(subnets);
         return up_again(&cluster, dir, started);
     }
     let named = |role: &str, n: usize| (1..=n).map(|i| format!("{role}-{i}")).collect::<Vec<_>>();
@@ -211,6 +213,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     // Before there is a common address, the first master answers at its own.
     let at_first = admin.at(&cluster.topology.api("master-1"));
     let tokens = wait_value("the first master", &cluster, "master-1", || connection::tokens(&at_first))?;
+    drop(subnets);
     for name in &masters {
         std::fs::create_dir_all(cluster.node_dir(name))?;
         // Through the common address: any master lets a new one in. The first needs it if it ever
