@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 use testkit::eventually;
 
 pub(crate) struct Cluster {
@@ -21,7 +20,6 @@ pub(crate) use testkit::{binary, wanted};
 /// The image of the tests' pods: a shell and its tools, made here. With the process runtime a name is
 /// all an image is.
 pub(crate) const IMAGE: &str = "registry.local/busybox:1";
-const PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
     pub(crate) fn up() -> Cluster {
@@ -164,10 +162,6 @@ impl Cluster {
             })
         };
         pods["items"].as_array().into_iter().flatten().filter_map(told).collect()
-    }
-
-    pub(crate) fn wait(&self, what: &str, patience: Duration, done: impl Fn() -> bool) {
-        assert!(testkit::holds_within(patience, PAUSE, done), "waited {patience:?} in vain for {what}");
     }
 
     /// Waits until this many processes of the tests' pods run on this machine; tells where they belong if not.

@@ -273,15 +273,6 @@ impl Group {
         let wanted: BTreeSet<String> = names.iter().map(ToString::to_string).collect();
         eventually(&format!("{names:?} to be the voters"), || assert_eq!(self.voters(), wanted));
     }
-
-    pub(crate) fn wait(&self, what: &str, done: impl FnMut() -> bool) {
-        if !testkit::holds_within(Duration::from_secs(30), Duration::from_millis(50), done) {
-            let names: Vec<String> = self.processes.lock().unwrap().keys().cloned().collect();
-            let tail = |name: &String| self.log(name).lines().rev().take(8).map(String::from).collect::<Vec<_>>();
-            let logs: Vec<_> = names.iter().map(|name| (name, tail(name))).collect();
-            panic!("waited in vain for {what}; the last lines of the logs, newest first: {logs:#?}");
-        }
-    }
 }
 
 impl Drop for Group {

@@ -12,8 +12,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a change may take to reach the workers on a loaded machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 /// Shorter than the first retransmission, so that a lost SYN is a failure. The kernel completes a handshake without
 /// the server's process, so load does not delay it.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);

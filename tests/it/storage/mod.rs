@@ -15,10 +15,7 @@ pub(crate) mod upgrade;
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
-use std::time::Duration;
 use testkit::eventually;
-
-const PATIENCE: Duration = Duration::from_secs(90);
 
 #[test]
 fn sized_volumes_are_limited_copied_and_deleted() {
@@ -107,11 +104,6 @@ trait Lab {
     fn events(&self) -> String {
         self.cluster()
             .kubectl(&["get", "events", "-o", "custom-columns=O:.involvedObject.name,R:.reason,M:.message"], "")
-    }
-
-    fn until_true(&self, what: &str, is_done: impl Fn() -> bool) {
-        let holds = testkit::holds_within(PATIENCE, Duration::from_millis(200), is_done);
-        assert!(holds, "waited in vain for {what}:\n{}", self.events());
     }
 
     /// Waits until the field at a JSON pointer has this value, and returns the object.

@@ -8,10 +8,7 @@ mod rollouts;
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use serde_json::{Value, json};
-use std::time::Duration;
 use testkit::eventually;
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A cluster with containers and network namespaces, or `None` if this machine cannot have one.
 pub(crate) fn cluster(test: &str, masters: u8, workers: u8) -> Option<Cluster> {
@@ -56,16 +53,6 @@ impl Cluster {
     ) -> Result<Value, String> {
         let object = self.object(kind, name);
         if condition(&object) { Ok(object) } else { Err(format!("{kind} {name} is {object:#}")) }
-    }
-
-    pub(crate) fn until(&self, kind: &str, name: &str, is_done: impl Fn(&Value) -> bool) -> Value {
-        let found = testkit::poll(PATIENCE, Duration::from_millis(200), || {
-            let object = self.object(kind, name);
-            if is_done(&object) { Ok(object) } else { Err(object) }
-        });
-        found.unwrap_or_else(|last| {
-            panic!("timed out waiting for {kind} {name}: {last:#}\n{}", self.ok(&["get", "events"]))
-        })
     }
 
     /// Waits for a ready pod of this name that is not `earlier`.
