@@ -353,7 +353,7 @@ mod tests {
     /// What builds of before have written, byte for byte: added to, and never renewed. Snapshots have the same head and rows.
     #[test]
     fn the_bytes_of_a_backup_stay() {
-        let mut state = State::new();
+        let mut state = State::before_first_entry();
         let object = json!({"metadata": {"name": "a", "namespace": "default", "uid": "u"}, "data": {"x": "y"}});
         let key = Key::new(registry::CONFIG_MAP, "default", "a");
         let ops = vec![Op::Create { key, object: record::encode(&object) }];

@@ -84,7 +84,7 @@ fn names_are_forgotten_in_their_order_whatever_the_time() {
     for (i, name) in names.enumerate() {
         state.apply(LEADER, &named(name, if i % 3 == 0 { day } else { 0 }));
     }
-    let state = snapshot::decode(&snapshot::encode(&state), 1).unwrap();
+    let state = snapshot::decode(&snapshot::encode(&state), FEATURE_LEVEL).unwrap();
     let is_known = |name: usize| View::new(state.clone()).outcome_of(name as u128).is_some();
     assert_eq!((is_known(dedup::CLIENTS_MAX), is_known(dedup::CLIENTS_MAX - 1), is_known(0)), (false, true, true));
     let mut after = state.clone();
@@ -116,7 +116,7 @@ fn of_many_proposers_the_last_have_their_outcomes() {
     // The ids fall, so that no order but that of their use keeps the last.
     let ids: Vec<u64> = (0..=dedup::REMEMBERED_MAX as u64).rev().collect();
     let outcomes: Vec<Outcome> = ids.iter().map(|id| state.apply(LEADER, &of(*id)).outcome).collect();
-    let mut state = snapshot::decode(&snapshot::encode(&state), 1).unwrap();
+    let mut state = snapshot::decode(&snapshot::encode(&state), FEATURE_LEVEL).unwrap();
     let again: Vec<Outcome> = ids.iter().map(|id| state.apply(LEADER, &of(*id)).outcome).collect();
     assert_eq!(again[0], Outcome::Refused(Refusal::Forgotten));
     assert_eq!(again[1..], outcomes[1..]);
@@ -217,7 +217,7 @@ fn a_snapshot_restores_the_same_state() {
     let request = Some(RequestId { incarnation: 1, seq: 5 });
     state.apply(LEADER, &Txn { request, ..txn(vec![create("a", "spec.nodeName=n1"), create("b", "owner=o")]) });
     let bytes = snapshot::encode(&state);
-    let restored = snapshot::decode(&bytes, 1).unwrap();
+    let restored = snapshot::decode(&bytes, FEATURE_LEVEL).unwrap();
     assert_eq!(snapshot::encode(&restored), bytes);
     assert_eq!(View::new(restored.clone()).pods_of_node("n1").count(), 1);
     let mut restored = restored;
@@ -250,7 +250,7 @@ fn equal_labels_are_kept_once() {
     for ops in [created.to_vec(), vec![Op::Update { key: key("a"), assumed: Revision(1), object: object("web") }]] {
         assert!(!state.apply(LeaderId::default(), &Txn { ops, ..Txn::default() }).events.is_empty());
     }
-    for state in [crate::snapshot::decode(&crate::snapshot::encode(&state), 1).unwrap(), state] {
+    for state in [crate::snapshot::decode(&crate::snapshot::encode(&state), FEATURE_LEVEL).unwrap(), state] {
         let [a, b, c] = ["a", "b", "c"].map(|name| &*state.objects[&key(name)].header.labels);
         assert!(std::ptr::eq(a, b));
         assert_eq!([&a["app"], &c["app"]], ["web", "db"]);

@@ -53,6 +53,8 @@ impl Cluster {
             timers: BTreeMap::new(),
         };
         cluster.create(registry::NAMESPACE, json!({"metadata": {"name": "default"}}));
+        // A new leader looks at every key.
+        cluster.poll();
         cluster
     }
 

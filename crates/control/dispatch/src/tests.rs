@@ -6,8 +6,13 @@ use objects::{Key, Value, ValueExt, json, registry};
 use state::{LeaderId, Op, Outcome, State, Txn, View};
 
 /// The state, and how many objects there have been.
-#[derive(Default)]
 struct Cluster(State, usize);
+
+impl Default for Cluster {
+    fn default() -> Cluster {
+        Cluster(State::new(), 0)
+    }
+}
 
 impl Cluster {
     fn view(&self) -> View {

@@ -10,7 +10,7 @@ struct Scaled {
 }
 
 fn scaled(spec: Value) -> Scaled {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.node("n");
     let containers = json!([{"name": "c", "image": "i:1", "resources": {"requests": {"cpu": "100m"}}}]);
     let deployment = cluster.workload(

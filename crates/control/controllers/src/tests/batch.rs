@@ -14,13 +14,13 @@ fn job_spec() -> Value {
 const MONTH: i64 = 30 * 24 * 60 * MINUTE;
 
 fn job(spec: Value) -> (Cluster, Key) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let job = cluster.add(registry::JOB, "j", job_spec(), json!({"spec": spec}));
     (cluster, job)
 }
 
 fn cron(spec: Value) -> (Cluster, Key) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let cron = cluster.add(
         registry::CRON_JOB,
         "c",
@@ -164,7 +164,7 @@ fn a_schedule_continues_after_a_clock_that_was_a_month_ahead_is_corrected() {
 
 #[test]
 fn a_job_that_was_started_in_the_future_still_meets_its_deadline_and_expires() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.jump(MONTH);
     let spec = json!({"spec": {"activeDeadlineSeconds": 60, "ttlSecondsAfterFinished": 60}});
     let job = cluster.add(registry::JOB, "j", job_spec(), spec);
@@ -189,7 +189,7 @@ fn a_schedule_follows_its_time_zone() {
 
 #[test]
 fn a_job_runs_as_many_pods_as_its_quota_allows() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.add(registry::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"pods": "3"}}}), json!({}));
     cluster.add(registry::JOB, "j", job_spec(), json!({"spec": {"completions": 5, "parallelism": 5}}));
     assert_eq!(cluster.active().len(), 3);

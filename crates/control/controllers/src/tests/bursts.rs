@@ -6,7 +6,7 @@ use super::*;
 fn bursts(n_variables: usize, quota: Option<&str>) -> [usize; 4] {
     let kinds = [registry::REPLICA_SET, registry::STATEFUL_SET, registry::DAEMON_SET, registry::JOB];
     kinds.map(|kind| {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         if let Some(pods) = quota {
             let metadata = json!({"name": "q", "namespace": "default"});
             cluster.create(registry::RESOURCE_QUOTA, json!({"metadata": metadata, "spec": {"hard": {"pods": pods}}}));

@@ -4,7 +4,7 @@ use super::workloads::key;
 use super::*;
 
 fn on_three_nodes(changes: Value) -> (Cluster, Key) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     ["a", "b", "c"].iter().for_each(|name| drop(cluster.node(name)));
     let set = cluster.workload(registry::DAEMON_SET, changes);
     cluster.run_all();
@@ -53,7 +53,7 @@ fn an_update_replaces_one_pod_at_a_time_and_a_surge_starts_the_new_pod_first() {
 
 #[test]
 fn pods_follow_the_scheduling_of_their_runtime_class() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.poll().node("plain");
     let sandboxed = cluster.node("sandboxed");
     let taints = json!([{"key": "sandbox", "effect": "NoSchedule"}]);

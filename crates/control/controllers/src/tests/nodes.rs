@@ -408,7 +408,7 @@ fn wrong_clocks_of_masters_keep_no_dead_node() {
 
 #[test]
 fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.node("a");
     cluster.node("spare");
     let version =

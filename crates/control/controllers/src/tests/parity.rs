@@ -4,7 +4,7 @@ use super::workloads::template;
 use super::*;
 
 fn workload(kind: KindId, changes: Value) -> (Cluster, Key) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let spec = json!({"selector": {"matchLabels": template().at("metadata.labels")}, "template": template()});
     let key = cluster.add(kind, "x", json!({"spec": spec}), changes);
     (cluster, key)
@@ -38,7 +38,7 @@ fn a_revision_of_a_stateful_set_has_its_hash() {
 
 #[test]
 fn an_orphaned_slice_stays() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let service =
         cluster.add(registry::SERVICE, "x", json!({"spec": {"clusterIP": "None", "selector": {"a": "b"}}}), json!({}));
     let n_slices = cluster.n(registry::ENDPOINT_SLICE);
@@ -48,7 +48,7 @@ fn an_orphaned_slice_stays() {
 
 #[test]
 fn a_definition_with_one_taken_name_gets_the_others() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let version =
         json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let [_, second] = [("as", "A"), ("bs", "B")].map(|(plural, kind)| {
@@ -63,7 +63,7 @@ cluster.add(registry::DEFINITION, &format!("{plural}.c.d"), json!({"spec": spec}
 
 #[test]
 fn an_attributes_class_outlives_its_claims() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.poll().add(
         registry::VOLUME_ATTRIBUTES_CLASS,
         "fast",
@@ -80,7 +80,7 @@ fn an_attributes_class_outlives_its_claims() {
 
 #[test]
 fn a_claim_gets_its_protection_back() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let spec =
         json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1"}}});
     let claim = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, "c", json!({"spec": spec}), json!({}));

@@ -36,7 +36,8 @@ impl Cluster {
     fn entry_node(&mut self, n: u8) -> Key {
         let key = self.node(&format!("n{n}"));
         self.change(&key, |node| {
-            node.set("metadata.annotations", json!({"balsa.dev/capabilities": "feed,pod-features-2,network,ingress"}));
+            node.set("metadata.annotations", json!({"balsa.dev/capabilities": "feed,network,ingress"}));
+            edge_config::ports::set(node, &[80, 443]);
             node.set("status.addresses", json!([{"type": "InternalIP", "address": format!("192.0.2.{n}")}]));
         });
         key

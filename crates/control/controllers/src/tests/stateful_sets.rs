@@ -7,7 +7,7 @@ use objects::fence;
 fn with_claims(when_deleted: &str, when_scaled: &str) -> (Cluster, Key) {
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let policy = json!({"whenDeleted": when_deleted, "whenScaled": when_scaled});
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let set = cluster.workload(registry::STATEFUL_SET, json!({"spec": {"replicas": 2, "volumeClaimTemplates": [claim], "persistentVolumeClaimRetentionPolicy": policy}}));
     cluster.run_all();
     (cluster, set)
@@ -16,7 +16,7 @@ fn with_claims(when_deleted: &str, when_scaled: &str) -> (Cluster, Key) {
 #[test]
 fn ordered_pods_start_one_by_one_and_parallel_pods_at_once() {
     for (policy, first) in [("OrderedReady", "w-0"), ("Parallel", "w-0 w-1 w-2")] {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         let set = cluster.workload(
             registry::STATEFUL_SET,
             json!({"spec": {"replicas": 3, "serviceName": "s", "podManagementPolicy": policy}}),
@@ -30,7 +30,7 @@ fn ordered_pods_start_one_by_one_and_parallel_pods_at_once() {
 
 #[test]
 fn an_update_goes_down_to_the_partition_and_a_rollback_reuses_its_revision() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let set = cluster.workload(registry::STATEFUL_SET, json!({"spec": {"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 1}}}}));
     assert_eq!(cluster.run_all().set_image(&set, "i:2").tags(), "112");
     assert_eq!(cluster.run_all().tags(), "122");
@@ -56,7 +56,7 @@ fn a_new_template_replaces_the_only_pod_while_it_is_unready_only_if_nothing_runs
         (json!({"phase": "Running", "containerStatuses": waiting}), "2"),
         (json!({"phase": "Pending"}), "2"),
     ] {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         let set = cluster.workload(registry::STATEFUL_SET, json!({}));
         cluster.patch(&key(registry::POD, "w-0"), json!({"status": status}));
         assert_eq!(cluster.set_image(&set, "i:2").tags(), tags, "{status}");
@@ -65,7 +65,7 @@ fn a_new_template_replaces_the_only_pod_while_it_is_unready_only_if_nothing_runs
 
 #[test]
 fn on_delete_updates_only_deleted_pods() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let set = cluster
         .workload(registry::STATEFUL_SET, json!({"spec": {"replicas": 2, "updateStrategy": {"type": "OnDelete"}}}));
     assert_eq!(cluster.run_all().set_image(&set, "i:2").tags(), "11");
@@ -89,7 +89,7 @@ fn claims_are_deleted_only_as_the_retention_policy_says() {
 
 /// A set whose only pod is on a node that has been silent for a minute. Returns the pod's UID.
 fn cut_off(annotations: Value) -> (Cluster, Value) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let (node, _) = (cluster.node("a"), cluster.node("b"));
     cluster.patch(&node, json!({"metadata": {"annotations": {objects::kinds::node::CAPABILITIES: "fencing"}}}));
     cluster.workload(registry::STATEFUL_SET, json!({"spec": {"template": {"metadata": {"annotations": annotations}}}}));

@@ -29,7 +29,7 @@ fn claimed() -> Value {
 
 #[test]
 fn the_smallest_volume_that_fits_is_bound_and_is_retained_afterwards() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let volumes = [("small", "1Gi"), ("large", "9Gi"), ("right", "3Gi")]
         .map(|(name, size)| cluster.volume(name, size, json!({})));
     let claim = cluster.claim(json!({"storageClassName": ""}));
@@ -45,7 +45,7 @@ fn the_smallest_volume_that_fits_is_bound_and_is_retained_afterwards() {
 #[test]
 fn a_built_in_volume_waits_for_its_consumer_and_is_deleted_only_under_the_delete_policy() {
     for (policy, task) in [("Delete", json!("delete")), ("Retain", Value::Null)] {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         let claim = cluster.claim(json!({}));
         assert_eq!(cluster.n(registry::PERSISTENT_VOLUME), 0);
         let pod = cluster.consumer(claimed());
@@ -72,7 +72,7 @@ fn a_built_in_volume_waits_for_its_consumer_and_is_deleted_only_under_the_delete
 
 #[test]
 fn an_external_provisioner_is_asked_and_its_volume_is_bound_and_protected() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.add(registry::STORAGE_CLASS, "disks", json!({"provisioner": "example.com/disks"}), json!({}));
     let claim = cluster.claim(json!({"storageClassName": "disks"}));
     assert_eq!(
@@ -90,7 +90,7 @@ fn an_external_provisioner_is_asked_and_its_volume_is_bound_and_protected() {
 
 #[test]
 fn the_claim_of_an_ephemeral_volume_lives_as_long_as_its_pod() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let pod = cluster.consumer(json!({"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": spec}}}));
     assert_eq!(cluster.field(&key(registry::PERSISTENT_VOLUME_CLAIM, "p-v"), "spec.storageClassName"), "local");
@@ -101,7 +101,7 @@ fn the_claim_of_an_ephemeral_volume_lives_as_long_as_its_pod() {
 #[test]
 fn a_single_node_volume_moves_only_after_its_release_or_when_its_node_is_out_of_service() {
     use objects::volumes::holders::{self, Hold};
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let volume = cluster.volume("v", "2Gi", json!({"hostPath": null, "csi": {"driver": "d", "volumeHandle": "h"}}));
     cluster.claim(json!({"storageClassName": ""}));
     let first = cluster.consumer(claimed());
@@ -127,7 +127,7 @@ fn a_single_node_volume_moves_only_after_its_release_or_when_its_node_is_out_of_
 
 #[test]
 fn the_built_in_volume_of_a_deleted_node_goes_with_its_claim() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let claim = cluster.claim(json!({}));
     let pod = cluster.consumer(claimed());
     assert_eq!(cluster.n(registry::PERSISTENT_VOLUME), 1);
@@ -141,7 +141,7 @@ fn the_built_in_volume_of_a_deleted_node_goes_with_its_claim() {
 fn a_volume_with_unreadable_holders_is_neither_moved_nor_released() {
     use objects::volumes::holders::ANNOTATION;
     const UNKNOWN: &str = r#"{"a":{"draining":7}}"#;
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let volume = cluster.volume("v", "2Gi", json!({"hostPath": null, "csi": {"driver": "d", "volumeHandle": "h"}}));
     let claim = cluster.claim(json!({"storageClassName": ""}));
     let first = cluster.consumer(claimed());
@@ -158,7 +158,7 @@ fn a_volume_with_unreadable_holders_is_neither_moved_nor_released() {
 
 #[test]
 fn a_quota_charges_a_sized_claim_its_real_size_under_its_real_class() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.settle();
     let charged = |cluster: &mut Cluster, name: &str, more: Value| {
         let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
@@ -178,7 +178,7 @@ fn a_quota_charges_a_sized_claim_its_real_size_under_its_real_class() {
 #[test]
 fn a_provisioner_can_ask_for_another_node() {
     for is_replaced in [false, true] {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         let class = json!({"provisioner": "example.com/full", "volumeBindingMode": "WaitForFirstConsumer"});
         cluster.add(registry::STORAGE_CLASS, "full", class, json!({}));
         let claim = cluster.claim(json!({"storageClassName": "full"}));
@@ -218,7 +218,7 @@ fn sized_claim(cluster: &mut Cluster, name: &str, spec: Value, is_copying: bool)
 }
 
 fn with_sized_node() -> Cluster {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let (node, annotations) = (cluster.node("a"), json!({"balsa.dev/capabilities": "volume-drivers"}));
     let capacity = json!({objects::volumes::SIZED_RESOURCE: "100Gi"});
     cluster.patch(&node, json!({"metadata": {"annotations": annotations}, "status": {"capacity": capacity}})).poll();

@@ -6,7 +6,7 @@ use objects::rollout::{
 };
 
 fn deployed(annotations: Value) -> (Cluster, Key) {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let spec = json!({"replicas": 10, "progressDeadlineSeconds": 100});
     let deployment =
         cluster.workload(registry::DEPLOYMENT, json!({"metadata": {"annotations": annotations}, "spec": spec}));
@@ -114,7 +114,7 @@ fn blue_green_switches_the_service_when_all_new_pods_are_available() {
 
 #[test]
 fn only_a_change_of_referenced_data_starts_a_rollout() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let [used, other] =
         ["used", "other"].map(|name| cluster.add(registry::CONFIG_MAP, name, json!({"data": {"a": "1"}}), json!({})));
     let spec = json!({"template": {"spec": {"volumes": [{"name": "v", "configMap": {"name": "used"}}]}}});

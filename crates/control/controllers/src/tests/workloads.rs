@@ -11,13 +11,6 @@ pub(super) fn template() -> Value {
 }
 
 impl Cluster {
-    /// With the objects that the controllers create in a new cluster.
-    pub(super) fn started() -> Cluster {
-        let mut cluster = Cluster::new();
-        cluster.poll();
-        cluster
-    }
-
     pub(super) fn add(&mut self, kind: KindId, name: &str, mut object: Value, changes: Value) -> Key {
         objects::patch::merge_patch(&mut object, &changes).unwrap();
         object.set("metadata.name", name);
@@ -77,7 +70,7 @@ impl Cluster {
 
 #[test]
 fn a_replication_controller_keeps_its_replicas() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let controller = cluster.add(
         registry::REPLICATION_CONTROLLER,
         "w",
@@ -92,7 +85,7 @@ fn a_replication_controller_keeps_its_replicas() {
 
 #[test]
 fn a_budget_counts_the_healthy_pods_against_the_scale_of_their_owner() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.workload(registry::DEPLOYMENT, json!({"spec": {"replicas": 5}}));
     let spec = json!({"spec": {"maxUnavailable": "30%", "selector": {"matchLabels": {"app": "w"}}}});
     let budget = cluster.add(registry::POD_DISRUPTION_BUDGET, "b", spec, json!({}));
@@ -109,7 +102,7 @@ fn a_budget_counts_the_healthy_pods_against_the_scale_of_their_owner() {
 
 #[test]
 fn terminating_pods_are_counted_in_the_status_of_a_deployment() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     cluster.node("n");
     let deployment = cluster.workload(registry::DEPLOYMENT, json!({"spec": {"template": {"spec": {"nodeName": "n"}}}}));
     assert_eq!(cluster.run_pods().settle().field(&deployment, "status.terminatingReplicas"), 0);
@@ -121,7 +114,7 @@ fn terminating_pods_are_counted_in_the_status_of_a_deployment() {
 
 #[test]
 fn a_quota_releases_the_old_size_when_a_resize_is_in_effect() {
-    let mut cluster = Cluster::started();
+    let mut cluster = Cluster::new();
     let quota = cluster.add(registry::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"cpu": "4"}}}), json!({}));
     let sized = |cpu: &str| json!([{"name": "c", "image": "i:1", "resources": {"requests": {"cpu": cpu}}}]);
     let pod = cluster.pod("p", json!({"spec": {"containers": sized("2")}}));
@@ -134,7 +127,7 @@ fn a_quota_releases_the_old_size_when_a_resize_is_in_effect() {
 #[test]
 fn an_automatic_resize_must_pass_the_policies_for_resizes_and_for_new_pods() {
     for (operation, resource) in [("UPDATE", "pods/resize"), ("CREATE", "pods")] {
-        let mut cluster = Cluster::started();
+        let mut cluster = Cluster::new();
         let rule =
             json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": [operation], "resources": [resource]});
         let validation = json!({"expression": "object.spec.containers[0].resources.requests.cpu != '9'"});
