@@ -650,26 +650,29 @@ fn a_group_is_upgraded_one_master_at_a_time() {
     }
     let group = Group::of(&["m1", "m2", "m3"]);
     let level = || group.json(&["status"])["featureLevel"].clone();
+    let current = state::FEATURE_LEVEL;
+    let next = current + 1;
     let leader = group.leader();
     let followers = ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader);
     let order: Vec<&str> = followers.chain([leader.as_str()]).collect();
     under_load(&group, "upgrade", |written| {
         for name in &order {
-            assert_eq!(level(), 6, "before {name}");
+            assert_eq!(level(), current, "before {name}");
             longest(written, &format!("{name} is replaced by a newer version"), || {
                 group.stop(name);
-                group.start_version(name, "7");
+                group.start_version(name, &next.to_string());
                 eventually("it to be level", || lag(&group, name).is_some_and(|lag| lag < 100));
             });
         }
-        eventually("the new level to be in force", || assert_eq!(level(), 7));
+        eventually("the new level to be in force", || assert_eq!(level(), next));
     });
     // There is no way back but a backup, and it says so.
     group.stop(order[0]);
     group.start(order[0]);
     let told = group.ended(order[0]);
-    assert!(told.contains("the state requires feature level 7, but this build supports only level 6"), "{told}");
-    group.start_version(order[0], "7");
+    let expected = format!("the state requires feature level {next}, but this build supports only level {current}");
+    assert!(told.contains(&expected), "{told}");
+    group.start_version(order[0], &next.to_string());
     eventually("it to be level", || assert_eq!(lag(&group, order[0]), Some(0)));
 }
 
