@@ -434,8 +434,8 @@ fn ask(
                 status.answered_by,
                 not_needed(dir)
             ),
-            // Its disk was lost, and it joins anew: the vote that its address had is gone. One that knows a leader tells of a
-            // quorum all the same.
+            // A master that lost its disk rejoins with a new ID, so the old member's vote is gone. If it knows a leader,
+            // a quorum still exists, and this case does not apply.
             Ok(status) if is_same_epoch(&status) && status.leader.is_empty() && status.answered_by_id != m.id => {
                 let id = status.answered_by_id;
                 Answer::Strange(format!(
