@@ -163,7 +163,7 @@ enum Command {
     /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
     /// command again to resume. See docs/operations/upgrading.md.
     #[command(after_help = "Examples:\n  \
-        balsa upgrade balsa-0.6.0-linux-x86_64.tar.gz --checksums SHA256SUMS\n  \
+        balsa upgrade balsa-0.7.0-linux-x86_64.tar.gz --checksums SHA256SUMS\n  \
         balsa upgrade finish")]
     Upgrade(upgrade::Args),
     /// Manage development clusters on this host.
