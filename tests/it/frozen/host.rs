@@ -11,15 +11,12 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use testkit::eventually;
 
 /// `tests/frozen/record.sh` uses the same values.
 const DATA: &str = "/run/frozen";
 const NETWORK: &str = "198.51.100";
 const IMAGE: &str = "registry.local/busybox:1";
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
 
 const SETUP: &str = r#"
     mount --make-rprivate /
@@ -45,15 +42,6 @@ pub(crate) struct Host {
     _lock: File,
 }
 
-/// Repeats `attempt` until it succeeds, and fails the test with its last error otherwise.
-#[track_caller]
-pub(crate) fn eventually<T, E: std::fmt::Display>(attempt: impl FnMut() -> Result<T, E>) -> T {
-    match testkit::poll(TIMEOUT, PAUSE, attempt) {
-        Ok(value) => value,
-        Err(error) => panic!("timed out: {error}"),
-    }
-}
-
 impl Host {
     /// Moves this thread, and the processes that it starts, into new mount and network namespaces. Returns `None` if
     /// the test cannot run.
@@ -67,7 +55,7 @@ impl Host {
         }
         eprintln!("opening the data of level {level}");
         let lock = File::open("/sys/fs/cgroup").unwrap();
-        eventually(|| lock.try_lock());
+        eventually("other frozen hosts to stop", || lock.try_lock());
         let mut setup = Command::new("sh");
         setup.args(["-ec", SETUP]).env("DATA", DATA).env("NETWORK", NETWORK);
         testkit::output(&mut setup, "").unwrap();
@@ -124,7 +112,9 @@ impl Host {
 
     /// Writes the kubeconfig, once `master-1` can issue it.
     pub(crate) fn log_in(&self) {
-        eventually(|| self.balsa(&["kubeconfig", "--config", "master-1.yaml", "--out", "admin.kubeconfig"]));
+        eventually("a kubeconfig", || {
+            self.balsa(&["kubeconfig", "--config", "master-1.yaml", "--out", "admin.kubeconfig"])
+        });
     }
 
     /// The worker has no containers, as after a reboot, and imports the pods' image.

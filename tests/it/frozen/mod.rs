@@ -4,13 +4,14 @@ pub(crate) mod expected;
 pub(crate) mod host;
 
 use expected::{Objects, fixture, recorded};
-use host::{Controllers, Host, eventually};
+use host::{Controllers, Host};
 use moves::{Move, Phase, Stage};
 use objects::views::{Object, Pod};
 use objects::volumes::backup;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
+use testkit::eventually;
 
 const OBJECTS: &str = "objects.jsonl.xz";
 /// What the pod `notes` prints: a file of its volume, a key of a ConfigMap, and a key of a Secret.
@@ -74,14 +75,14 @@ fn a_worker_of_level_1_resumes_its_pods_with_a_master() {
     host.start_worker(1, None);
     // The worker creates this directory for the pod's sandbox, so it has read the stored assignment.
     let logs = host.path("worker-1/logs").join(uid(&recorded["Pod shop/notes"]));
-    eventually(|| logs.metadata().map_err(|error| format!("{}: {error}", logs.display())));
+    eventually("the log directory", || logs.metadata().map_err(|error| format!("{}: {error}", logs.display())));
     host.kill("worker-1");
 
     host.unpack("master.tar.xz");
     host.start_master(1, Controllers::Paused);
     host.log_in();
     // The worker uses the token only if its certificate has expired.
-    let token = eventually(|| host.balsa(&["token", "create", "--name", "worker-1"]));
+    let token = eventually("a join token", || host.balsa(&["token", "create", "--name", "worker-1"]));
     host.start_worker(1, Some(token.trim()));
     check_pods_run(&host, &recorded);
 }
@@ -98,7 +99,7 @@ fn the_target_of_a_move_reads_its_journal_and_keeps_its_copy() {
         assert_eq!(copies.len(), 1);
 
         host.start_worker(2, None);
-        eventually(|| if entries(&journals).is_empty() { Ok(()) } else { Err("the journal is still there") });
+        eventually("the journal to be removed", || entries(&journals).is_empty());
         check_no_damage(&host, "worker-2");
         assert_eq!(entries(&volumes), copies);
         assert_eq!(entries(&volumes.join(&copies[0])), ["zeros"]);
@@ -140,7 +141,7 @@ fn check_master(host: &mut Host, level: u32) {
     host.start_master(1, Controllers::Paused);
     host.log_in();
     let recorded = recorded(level, OBJECTS);
-    let served = eventually(|| expected::served(&host.kubeconfig(), &recorded));
+    let served = eventually("the stored objects", || expected::served(&host.kubeconfig(), &recorded));
     let mut differences = expected::differences(&recorded, &served);
     // The log deletes an object of the checkpoint. A later version may add objects of its own.
     for (name, object) in &served {
@@ -173,9 +174,9 @@ fn check_project(host: &Host, level: u32) {
 fn check_pods_run(host: &Host, recorded: &Objects) {
     let pods = recorded.iter().filter(|(name, _)| name.starts_with("Pod "));
     for (name, pod) in pods.filter(|(_, pod)| Pod::of(pod).spec().node_name() == "worker-1") {
-        eventually(|| output_of(host, pod).ok_or_else(|| format!("{name} has not started")));
+        eventually(&format!("{name} to start"), || output_of(host, pod));
     }
-    eventually(|| {
+    eventually("the pod to find its files", || {
         let output = output_of(host, &recorded["Pod shop/notes"]).unwrap_or_default();
         if output.contains(NOTES_OUTPUT) { Ok(()) } else { Err(format!("the pod printed {output:?}")) }
     });
