@@ -80,7 +80,8 @@ fn the_crate_graph_is_as_written() {
 }
 
 /// The groups of crates. A crate may depend only on its own group and on earlier ones.
-const GROUPS: [&str; 8] = ["base", "raft", "apiserver", "network", "control", "node", "commands", "tools"];
+const GROUPS: [&str; 11] =
+    ["base", "raft", "apiserver", "network", "control", "node", "daemons", "apps", "lab", "cli", "tools"];
 
 #[test]
 fn dependencies_follow_the_order_of_the_groups() {

@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "# Configuration reference
 A master and a worker each read one YAML file, given with `--config`. Unknown keys are rejected. Restart the process to
 apply a change. [cluster-configs/](../../cluster-configs/) has examples.
 
-A test generates this page from the types in `crates/commands/member`.
+A test generates this page from the types in `crates/daemons/member`.
 ";
 
 struct Field {
