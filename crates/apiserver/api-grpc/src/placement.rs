@@ -37,7 +37,7 @@ pub(crate) async fn compute<T: Send + 'static>(
     sender: &Sender,
     work: impl FnOnce(View) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    static TURNS: std::sync::LazyLock<turns::Turns> = std::sync::LazyLock::new(|| turns::Turns::new(1, 1));
+    static TURNS: std::sync::LazyLock<fairness::Turns> = std::sync::LazyLock::new(|| fairness::Turns::new(1, 1));
     let _seat = front.admit(&sender.0).await?;
     let turn = TURNS.take(front::protection::tenant(&sender.0.user)).await;
     let view = front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -134,7 +134,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 /// are used for new connections.
 pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>>, served: Served, mut ends: Ends) {
     let slots = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX as usize));
-    let uncertified = turns::Unauthenticated::new(UNCERTIFIED_MAX);
+    let uncertified = fairness::Unauthenticated::new(UNCERTIFIED_MAX);
     loop {
         let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
         let accepted = tokio::select! {

@@ -2,8 +2,8 @@
 
 use crate::protection::Gates;
 use crate::{Front, REVISION_PATIENCE};
-use ::turns::Batcher;
 use api::quota::{Batch, Charged, Specs};
+use fairness::Batcher;
 use futures::future::{Either, join_all};
 use objects::registry;
 use parking_lot::Mutex;

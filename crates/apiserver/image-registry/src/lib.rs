@@ -22,6 +22,7 @@ pub use error::Error;
 pub use replication::{Masters, Member, OwnNames};
 
 use catalog::records::{self, Changes};
+use fairness::{Slots, Turns};
 use files::{Files, Room};
 use front::Front;
 use front::protection::{Writer, check_size};
@@ -32,7 +33,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use turns::{Slots, Turns};
 
 /// In a master's data directory.
 pub const DIRECTORY: &str = "image-layers";

@@ -59,7 +59,7 @@ async fn read_or_create(
     issuer: &Issuer,
     namespace: &str,
     transport: Transport,
-    alone: turns::Turn,
+    alone: fairness::Turn,
 ) -> Result<Account> {
     let builder = Account::builder_with_http(Box::new(transport));
     let owner = owner(&shared.writer.front.store.view(), namespace).context("the namespace has been deleted")?;

@@ -46,7 +46,7 @@ struct Shared {
     writer: Writer,
     barrier: Barrier,
     /// Held while the account of a namespace is read or created.
-    accounts: turns::Turns,
+    accounts: fairness::Turns,
 }
 
 struct Leader {
@@ -151,7 +151,8 @@ pub async fn run(front: Front, barrier: Barrier) {
         let Ok(active) = leadership.wait_for(|now| now.active.is_some()).await.map(|now| now.active) else { return };
         let Some(leader) = active else { continue };
         let writer = Writer { front: front.clone(), leader };
-        let shared = Arc::new(Shared { writer, barrier: barrier.clone(), accounts: turns::Turns::new(usize::MAX, 1) });
+        let shared =
+            Arc::new(Shared { writer, barrier: barrier.clone(), accounts: fairness::Turns::new(usize::MAX, 1) });
         let mut own = Leader { shared, tasks: JoinSet::new(), running: BTreeMap::new(), reported: BTreeSet::new() };
         tokio::select! {
             () = own.lead() => {}

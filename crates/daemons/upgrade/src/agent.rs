@@ -131,7 +131,7 @@ impl Agent {
         Ok(tokio::time::timeout(if rejection.is_none() { CONNECTION_MAX } else { HANDSHAKE_MAX }, served).await??)
     }
 
-    async fn serve(self: Arc<Self>, local: Local, stream: TcpStream, ticket: turns::Ticket) -> Result<()> {
+    async fn serve(self: Arc<Self>, local: Local, stream: TcpStream, ticket: fairness::Ticket) -> Result<()> {
         let admitted = async {
             match self.authenticate(&local, stream).await? {
                 (stream, None) => Ok(Some(stream)),
@@ -145,7 +145,7 @@ impl Agent {
     }
 
     async fn listen(self: Arc<Self>, local: Local, listener: TcpListener) {
-        let strangers = turns::Unauthenticated::new(STRANGERS_MAX);
+        let strangers = fairness::Unauthenticated::new(STRANGERS_MAX);
         loop {
             let Ok((stream, peer)) = listener.accept().await else {
                 tokio::time::sleep(CHECK_EVERY).await;

@@ -2,6 +2,7 @@
 
 use super::tls::{CONFIG_BYTES, CONFIGS_BYTES_MAX};
 use edge_config::options::{BackendTls, Roots};
+use fairness::Cache;
 use netplan::routes::Upstream;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,7 +14,6 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::io;
 use std::sync::{Arc, LazyLock};
-use turns::Cache;
 use x509_parser::extensions::GeneralName;
 
 static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| store(rustls_native_certs::load_native_certs().certs));

@@ -1,8 +1,8 @@
 //! Runs the costly work of a request at a low priority, so that it does not delay the node's other requests and pods.
 
+use fairness::Turn;
 use stdx::contain::{self, Unit};
 use tokio::sync::oneshot;
-use turns::Turn;
 
 const NICENESS: i32 = 5;
 
@@ -26,7 +26,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_work_has_a_low_priority() {
-        let turn = turns::Turns::new(1, 1).take("n").await;
+        let turn = fairness::Turns::new(1, 1).take("n").await;
         let (niceness, _) = run(turn, || rustix::process::getpriority_process(None).unwrap()).await.unwrap();
         assert!(niceness >= NICENESS);
     }

@@ -5,6 +5,7 @@ use super::small_writes::Joining;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
 use compact_str::CompactString;
 use edge_config::options::ClientAuth;
+use fairness::Slot;
 use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
@@ -19,7 +20,6 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use turns::Slot;
 
 /// For the TLS handshake, or the first byte without TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

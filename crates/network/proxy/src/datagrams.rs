@@ -35,7 +35,7 @@ struct Flow {
     target: SocketAddr,
     last_used: Instant,
     _responses: Task,
-    _slot: turns::Slot<compact_str::CompactString>,
+    _slot: fairness::Slot<compact_str::CompactString>,
 }
 
 fn bind(port: u16) -> io::Result<Socket> {

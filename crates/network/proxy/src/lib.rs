@@ -38,6 +38,7 @@ mod tests;
 mod tls;
 
 use compact_str::CompactString;
+use fairness::Slots;
 use listeners::{Task, bind, sockets};
 use netplan::routes::Routes;
 use parking_lot::RwLock;
@@ -53,7 +54,6 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use turns::Slots;
 
 /// One client address can hold 10,240 of them.
 const CONNECTIONS_MAX: usize = 12_800;
@@ -268,7 +268,7 @@ impl Proxy {
             for lane in lanes.iter().cycle() {
                 match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
                     Ok((stream, peer)) => {
-                        let Some(slot) = slots.try_take(turns::client_of(peer.ip())) else { continue };
+                        let Some(slot) = slots.try_take(fairness::client_of(peer.ip())) else { continue };
                         let serving = connection::serve(stream, port, shared.clone(), lane.pool.clone(), slot);
                         lane.runtime.spawn(listeners::boundary::contained(Box::pin(serving)));
                     }

@@ -2,12 +2,12 @@
 
 use compact_str::CompactString;
 use edge_config::options::Limits;
+use fairness::Cache;
 use netplan::model::Name;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use turns::Cache;
 
 /// About 20 MB. Then the namespace with the most clients forgets them.
 const CLIENTS_MAX: usize = 100_000;

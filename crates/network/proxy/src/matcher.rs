@@ -2,9 +2,9 @@
 
 use super::call::Failure;
 use edge_config::Steps;
+use fairness::Turns;
 use http::StatusCode;
 use std::time::Duration;
-use turns::Turns;
 
 /// At most about 1 ms. Typical patterns need a hundredth of their worst case.
 pub(super) const INLINE_STEPS_MAX: u64 = 100_000;

@@ -1,11 +1,11 @@
 //! Checks passwords against the hashes of htpasswd files.
 
 use base64::Engine;
+use fairness::{Cache, Turns};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::time::Duration;
-use turns::{Cache, Turns};
 
 /// The cost of some hashes grows with the square of the length.
 const PASSWORD_BYTES_MAX: usize = 256;

@@ -2,11 +2,11 @@
 
 use super::Shared;
 use super::call::Failure;
+use fairness::Turns;
 use http::StatusCode;
 use netplan::routes::Upstream;
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
-use turns::Turns;
 
 /// Each lookup blocks a thread, for as long as the name's servers take.
 const LOOKUPS_MAX: usize = 256;

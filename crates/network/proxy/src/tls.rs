@@ -4,6 +4,7 @@ use super::Door;
 use crate::Error;
 use base64::Engine;
 use edge_config::options::{ClientAuth, Verification};
+use fairness::Cache;
 use netplan::model::Certificate;
 use netplan::routes::{Offer, Routes};
 use parking_lot::Mutex;
@@ -22,7 +23,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::io::AsyncReadExt;
-use turns::Cache;
 
 const HELLO_BYTES_MAX: usize = 64 << 10;
 /// For the cached configurations of one kind, each counted as its PEM texts and `CONFIG_BYTES`.

@@ -153,7 +153,7 @@ struct Inner {
     transport: Arc<dyn Transport>,
     forwarder: Arc<Forwarder>,
     backlog_limit: Arc<Mutex<backlog::BacklogLimit>>,
-    batcher: Arc<turns::Batcher<pacing::Proposal>>,
+    batcher: Arc<fairness::Batcher<pacing::Proposal>>,
     /// Read indexes asked of the quorum, as leader.
     confirmed: Rounds<Result<u64, String>>,
     /// Read indexes asked of a leader. A new leader's callers do not wait for what the old one owes.

@@ -20,6 +20,7 @@ use authz::{Identity, Role};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use fairness::Slot;
 use front::listen::Caller;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -31,7 +32,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use stdx::contain::{self, Unit};
 use tokio::time::timeout;
-use turns::Slot;
 
 const DIGEST_HEADER: &str = "docker-content-digest";
 /// A request waits up to 20 s for a slot.

@@ -9,13 +9,13 @@ use crate::route::UploadStep;
 use crate::{Catalog, Error, Registry, blocking};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use fairness::{Slot, Slots};
 use http::{StatusCode, header};
 use oci::{Digest, Repository};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use turns::{Slot, Slots};
 
 /// Each has an open file. One namespace gets half.
 const UPLOADS_MAX: usize = 512;

@@ -1,10 +1,10 @@
 //! Repeats the requests of autoscalers to a metrics source. Namespaces take turns, so slow queries delay only their own.
 
+use fairness::Turns;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use turns::Turns;
 
 const CALLS_MAX: usize = 32;
 const NAMESPACE_CALLS_MAX: usize = 16;

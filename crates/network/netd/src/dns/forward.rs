@@ -2,6 +2,7 @@
 
 use super::respond::PAYLOAD_BYTES_MAX;
 use super::{read_message, write_message};
+use fairness::{Slot, Slots};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Edns, Message, MessageType, Query, ResponseCode};
@@ -13,7 +14,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, UdpSocket};
-use turns::{Slot, Slots};
 
 /// Queries that wait for an upstream server; each attempt has a socket. One namespace can have half of them.
 /// Further ones get SERVFAIL.

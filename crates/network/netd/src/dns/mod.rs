@@ -207,7 +207,7 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
 }
 
 async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
-    let slots = turns::Slots::new(TCP_CONNECTIONS_MAX, 1);
+    let slots = fairness::Slots::new(TCP_CONNECTIONS_MAX, 1);
     loop {
         match listener.accept().await {
             Ok((stream, client)) => {

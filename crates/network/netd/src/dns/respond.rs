@@ -40,7 +40,7 @@ pub(super) struct Pending {
     response: Message,
     question: Question,
     bytes_max: usize,
-    _permit: turns::Slot<String>,
+    _permit: fairness::Slot<String>,
 }
 
 impl Pending {

@@ -51,7 +51,7 @@ fn access(config: &Config, name: &str, generation: u64) -> Access {
 
 impl Server {
     pub(super) async fn run(self, listener: TcpListener) {
-        let (handshakes, mut connections) = (turns::Unauthenticated::new(HANDSHAKES_MAX), JoinSet::new());
+        let (handshakes, mut connections) = (fairness::Unauthenticated::new(HANDSHAKES_MAX), JoinSet::new());
         loop {
             let Ok((stream, from)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -64,7 +64,7 @@ impl Server {
         }
     }
 
-    async fn serve(self, stream: TcpStream, from: IpAddr, handshakes: turns::Unauthenticated) -> io::Result<()> {
+    async fn serve(self, stream: TcpStream, from: IpAddr, handshakes: fairness::Unauthenticated) -> io::Result<()> {
         let handshake = async {
             packet_relay::configure_socket(&stream)?;
             let mut config = self.identity.read(|credentials, dir| credentials.server(dir)).await?;

@@ -5,6 +5,7 @@ use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
 use crate::connection::masters::{Incoming, Masters};
 use crate::volumes::transfers;
 use crate::{Shared, logs};
+use fairness::Slots;
 use futures::StreamExt;
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
@@ -12,7 +13,6 @@ use runtime::Terminal;
 use serde_json::json;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::mpsc;
-use turns::Slots;
 
 const ERROR: u32 = 3;
 const RESIZE: u32 = 4;

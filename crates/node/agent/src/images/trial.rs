@@ -6,6 +6,7 @@ use super::{built_in, is_denial, logins, pull};
 use crate::connection::frames::{Failed, STDOUT};
 use crate::connection::masters::Incoming;
 use crate::{Assignment, Options};
+use fairness::Slots;
 use futures::StreamExt;
 use objects::Value;
 use objects::views::Pod;
@@ -17,7 +18,6 @@ use runtime::reference;
 use serde::Deserialize;
 use std::sync::LazyLock;
 use tokio::sync::mpsc;
-use turns::Slots;
 
 /// One namespace can have half of them.
 const TRIALS_MAX: usize = 8;

@@ -6,6 +6,7 @@ use super::State;
 use crate::tasks;
 use crate::volumes::peers::Peers;
 use bytes::Bytes;
+use fairness::{Turns, Unauthenticated};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -22,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::Acceptor;
-use turns::{Turns, Unauthenticated};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Requests that are authorized or rendered at the same time.
@@ -92,7 +92,7 @@ async fn serve(
     (tls, peers): (Arc<ServerConfig>, Arc<Peers>),
     stream: TcpStream,
 ) -> io::Result<()> {
-    let client = turns::client_of(stream.peer_addr()?.ip()).to_string();
+    let client = fairness::client_of(stream.peer_addr()?.ip()).to_string();
     let shaking = async {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         match peers.accept_direct(start).await.map_err(io::Error::other)? {

@@ -1,10 +1,10 @@
 //! Connects to the host of a probe or a hook.
 
+use fairness::Turns;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::LazyLock;
 use tokio::net::TcpStream;
-use turns::Turns;
 
 /// A lookup holds a blocking thread past the probe's timeout. Logs, exec and CNI need the others.
 static LOOKUPS: LazyLock<Turns> = LazyLock::new(|| Turns::new(64, 4));

@@ -6,6 +6,7 @@
 use super::State;
 use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
 use crate::connection::masters::Incoming;
+use fairness::Slots;
 use futures::StreamExt;
 use objects::Value;
 use objects::compose::{COPY_IMAGE, CopyCommand};
@@ -24,7 +25,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::mpsc;
-use turns::Slots;
 
 const STDIN: u32 = 0;
 const STDERR: u32 = 2;

@@ -4,11 +4,11 @@ use super::exec::{containers, scoped};
 use super::{ContainerdRuntime, IMAGE, QUICK, content, cri, failed, request, within};
 use crate::copy::confined::{Order, Outcome, Work};
 use crate::{ContainerSpec, Error, Fill, ImageConfig, Runtime, SandboxSpec};
+use fairness::{Slot, Slots};
 use objects::{Value, ValueExt};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
-use turns::{Slot, Slots};
 
 /// One namespace can have half of them.
 const FILLS_MAX: usize = 4;

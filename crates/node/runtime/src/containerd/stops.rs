@@ -3,8 +3,8 @@
 //! A shim reports each exit to every command that it is running. With hundreds of commands, it falls behind until all
 //! calls time out, and their retries keep it there.
 
+use fairness::Turns;
 use std::time::Duration;
-use turns::Turns;
 
 const AT_ONCE: usize = 16;
 /// A slower call gives up its turn, so that a shim that hangs does not delay other pods.

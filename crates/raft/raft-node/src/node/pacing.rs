@@ -5,10 +5,10 @@
 
 use super::{Attempt, Inner};
 use crate::types::Command;
+use fairness::Batcher;
 use futures::StreamExt;
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
-use turns::Batcher;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Source {

@@ -4,10 +4,10 @@
 //! the node has the memory for both, so that slow jobs cannot hold all of them.
 
 use crate::tasks::blocking;
+use fairness::Turns;
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
-use turns::Turns;
 
 const N_SLOTS: usize = 4;
 const MEMORY_BYTES_MIN: i64 = 512 << 20;
@@ -18,7 +18,7 @@ static NAMESPACES: LazyLock<Turns> = LazyLock::new(|| Turns::new(usize::MAX, 1))
 static SLOTS: LazyLock<Turns> = LazyLock::new(|| Turns::new(N_SLOTS, 1));
 
 pub(super) struct Turn {
-    _of_namespace: turns::Turn,
+    _of_namespace: fairness::Turn,
     /// The task holds the node's slot.
     _of_node: AbortOnDropHandle<()>,
 }
