@@ -17,7 +17,7 @@ const BRAINS: [&str; 21] = [
     "volume-steps",
     "gateway",
     "expression",
-    "custom",
+    "crd",
     "managed",
     "metering",
     "trust",

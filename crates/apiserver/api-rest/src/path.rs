@@ -47,7 +47,7 @@ pub(crate) fn parse<'a>(path: &'a str, view: &state::View) -> Target<'a> {
         [resource, name, sub] => ("", *resource, *name, *sub),
         _ => return Target::Unknown,
     };
-    let Some(served) = custom::find_served(view, group, version, resource) else {
+    let Some(served) = crd::find_served(view, group, version, resource) else {
         let definition = objects::Key::new(objects::registry::DEFINITION, "", &format!("{resource}.{group}"));
         return if view.get(&definition).is_some() { Target::UnservedVersion } else { Target::Unknown };
     };

@@ -26,7 +26,7 @@ pub(crate) fn negotiate(accept: &str, view: &View) -> (Bytes, &'static str) {
 }
 
 fn cached(cache: &Cached, view: &View, encode: fn(&Value) -> Vec<u8>) -> Bytes {
-    let definitions: Vec<_> = custom::definitions(view).map(|one| (one.id, one.revision)).collect();
+    let definitions: Vec<_> = crd::definitions(view).map(|one| (one.id, one.revision)).collect();
     let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
     cache.take_if(|(made_from, _)| *made_from != definitions);
     cache.get_or_insert_with(|| (definitions, encode(&api::openapi_v2::document(view)).into())).1.clone()

@@ -79,11 +79,11 @@ pub(crate) fn accept_own(request: &Request, view: &View, mut object: Value) -> R
 /// An update may keep the mistyped keywords that an earlier release stored.
 fn check_nested_keywords(request: &Request, view: &View, definition: &Value) -> Result<(), Status> {
     let mut findings = Findings::default();
-    findings.mistyped = custom::mistyped_keywords(definition);
+    findings.mistyped = crd::mistyped_keywords(definition);
     if !findings.mistyped.is_empty()
         && let Ok(stored) = crate::read::find(request, view)
     {
-        let known = custom::mistyped_keywords(&stored.value());
+        let known = crd::mistyped_keywords(&stored.value());
         findings.mistyped.retain(|finding| !known.contains(finding));
     }
     if findings.mistyped.is_empty() {
@@ -130,7 +130,7 @@ pub(crate) fn mutated(served: &Served, view: &View, object: Value) -> Result<(Va
 }
 
 /// Only the metadata of a custom resource has fixed types. The rest is validated later, by its schema.
-fn shape_custom(schema: &custom::Schema, expected: &Expected, object: &mut Value) -> Result<Findings, Status> {
+fn shape_custom(schema: &crd::Schema, expected: &Expected, object: &mut Value) -> Result<Findings, Status> {
     let mut findings = schemas().check(OBJECT_META, object.at("metadata"));
     findings
         .unknown
@@ -146,13 +146,13 @@ fn shape_custom(schema: &custom::Schema, expected: &Expected, object: &mut Value
     drop_nulls(&mut object["metadata"]);
     schemas().normalize(OBJECT_META, &mut object["metadata"]);
     schema.fill(object);
-    custom::shorten_whole_numbers(object);
+    crd::shorten_whole_numbers(object);
     Ok(findings)
 }
 
 fn shaped(
     expected: &Expected,
-    definition: Option<&custom::Definition>,
+    definition: Option<&crd::Definition>,
     mut object: Value,
 ) -> Result<(Value, Findings), Status> {
     if !object.is_object() {

@@ -4,7 +4,7 @@
 
 use crate::{Call, Request, Responses, Stop};
 use bytes::Bytes;
-use custom::Definition;
+use crd::Definition;
 use objects::views::{Object, ReviewResponse, WebhookConversion};
 use objects::{Kind, Record, Status, Value, ValueExt, json, record};
 use state::View;
@@ -14,7 +14,7 @@ const TIMEOUT_S: u64 = 30;
 
 /// `None` for a built-in kind.
 pub fn definition(kind: &Kind, view: &View) -> Result<Option<Arc<Definition>>, Status> {
-    match custom::definition_of(view, kind).filter(|definition| definition.version(kind.version).is_some()) {
+    match crd::definition_of(view, kind).filter(|definition| definition.version(kind.version).is_some()) {
         None if kind.id.is_custom() => {
             Err(Status::new(404, "NotFound", "the server could not find the requested resource"))
         }

@@ -36,7 +36,7 @@ pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
 
 /// What discovery lists at the feature level in force.
 fn listed(view: &View) -> impl Iterator<Item = Served> {
-    custom::served(view).filter(move |served| served.kind.since <= view.state().feature_level())
+    crd::served(view).filter(move |served| served.kind.since <= view.state().feature_level())
 }
 
 /// Groups in order of preference, each with its versions.

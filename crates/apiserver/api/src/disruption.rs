@@ -42,7 +42,7 @@ pub fn budgets_of<'a>(pod: &'a Record, view: &'a View) -> impl Iterator<Item = &
 
 fn controller_of<'a>(object: &Record, view: &'a View) -> Option<&'a Arc<Record>> {
     let owner = object.header.controller()?;
-    let kind = custom::kind_named(view, &owner.api_version, &owner.kind).filter(|kind| kind.has_scale)?;
+    let kind = crd::kind_named(view, &owner.api_version, &owner.kind).filter(|kind| kind.has_scale)?;
     view.get(&Key::new(kind.id, &object.key.namespace, &owner.name)).filter(|found| found.header.uid == owner.uid)
 }
 
@@ -59,9 +59,7 @@ fn expected_replicas(pods: &[&Arc<Record>], view: &View) -> Result<i64, String> 
     }
     Ok(workloads
         .values()
-        .filter_map(|workload| {
-            workload.value().at(custom::kind_by_id(view, workload.key.kind)?.scale_paths[0]).as_i64()
-        })
+        .filter_map(|workload| workload.value().at(crd::kind_by_id(view, workload.key.kind)?.scale_paths[0]).as_i64())
         .sum())
 }
 

@@ -150,7 +150,7 @@ fn pod_blocker(pod: &Record, view: &View) -> Option<String> {
 /// The snapshots of `sized` volumes.
 fn snapshots(view: &View) -> impl Iterator<Item = &Arc<Record>> {
     let definition = view.get(&Key::new(registry::DEFINITION, "", &format!("volumesnapshotcontents.{SNAPSHOT_GROUP}")));
-    let kind = definition.and_then(|definition| Some(custom::definition_in(definition)?.id));
+    let kind = definition.and_then(|definition| Some(crd::definition_in(definition)?.id));
     let contents = kind.into_iter().flat_map(|kind| view.list(kind, "", None));
     contents.filter(|content| content.view::<VolumeSnapshotContent>().spec().driver() == SIZED_DRIVER)
 }

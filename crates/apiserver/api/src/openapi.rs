@@ -8,7 +8,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 /// Every group-version's path under `/openapi/v3`.
 fn paths(view: &View) -> Vec<(String, &'static str, &'static str)> {
     let mut all: Vec<(String, &str, &str)> = Vec::new();
-    for served in custom::served(view) {
+    for served in crd::served(view) {
         let path = match served.group {
             "" => format!("api/{}", served.version),
             group => format!("apis/{group}/{}", served.version),
@@ -25,7 +25,7 @@ pub fn index(view: &View) -> Value {
     let entries: Map<String, Value> = paths(view)
         .into_iter()
         .map(|(path, group, _)| {
-            let revisions = custom::definitions(view)
+            let revisions = crd::definitions(view)
                 .filter(|definition| definition.storage().kind.group == group)
                 .map(|definition| definition.revision.0);
             let url = format!(
@@ -45,7 +45,7 @@ pub fn document(path: &str, view: &View) -> Option<bytes::Bytes> {
     static BUILT_IN: LazyLock<Mutex<std::collections::BTreeMap<String, bytes::Bytes>>> = LazyLock::new(Mutex::default);
     let (_, group, version) = paths(view).into_iter().find(|(known, _, _)| known == path)?;
     let served: Vec<Served> =
-        custom::served(view).filter(|served| served.group == group && served.version == version).collect();
+        crd::served(view).filter(|served| served.group == group && served.version == version).collect();
     let render = || Some(render(&served, (group, version), view)?.to_string().into());
     if served.iter().any(|served| served.kind.id.is_custom()) {
         return render();
@@ -58,7 +58,7 @@ pub fn document(path: &str, view: &View) -> Option<bytes::Bytes> {
 
 /// The name and the schema of a custom kind, with the fields that every object has.
 pub(crate) fn custom_schema(served: &Served, view: &View) -> Option<(String, Value)> {
-    let mut schema = custom::definition_of(view, served.kind)?.version(served.version)?.document();
+    let mut schema = crd::definition_of(view, served.kind)?.version(served.version)?.document();
     schema.set("properties.metadata", json!({"allOf": [{"$ref": format!("#/components/schemas/{}", schema::OBJECT_META)}], "description": "Standard object's metadata."}));
     ["properties.apiVersion", "properties.kind"]
         .iter()

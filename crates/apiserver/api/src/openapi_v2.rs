@@ -17,7 +17,7 @@ pub fn document(view: &View) -> Value {
         *definition = scalar(name, definition).unwrap_or_else(|| converted(definition));
     }
     let mut paths = Map::new();
-    for served in custom::served(view) {
+    for served in crd::served(view) {
         let mut name = served.schema.to_string();
         if let Some((own_name, mut own)) = custom_schema(&served, view) {
             // A group can be chosen so that the name is that of a built-in type.

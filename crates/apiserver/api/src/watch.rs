@@ -80,7 +80,7 @@ impl Watch {
             position: from.filter(|_| !initial).unwrap_or(view.revision()),
             initial,
             mark_initial_end: options.send_initial_events,
-            generation: custom::definition_of(view, request.served.kind).map(|definition| definition.generation),
+            generation: crd::definition_of(view, request.served.kind).map(|definition| definition.generation),
             bookmarks: options.allow_bookmarks,
             timeout_seconds: options.timeout_seconds,
         };
@@ -121,8 +121,7 @@ impl Watch {
         for event in view.events_after(kind.id, self.position).map_err(expired)? {
             shown.extend(self.show(&event));
         }
-        if shown.is_empty()
-            && custom::definition_of(view, kind).map(|definition| definition.generation) != self.generation
+        if shown.is_empty() && crd::definition_of(view, kind).map(|definition| definition.generation) != self.generation
         {
             return Err(Status::new(410, "Expired", "the CustomResourceDefinition has changed; list again"));
         }

@@ -86,7 +86,7 @@ impl Front {
 
     /// Replaces stored custom resources with their form in the version of `kind`.
     pub async fn present<'a>(&self, kind: &Kind, stored: impl Iterator<Item = &'a mut Bytes>) -> Result<(), Status> {
-        let definition = kind.id.is_custom().then(|| custom::definition_of(&self.store.view(), kind)).flatten();
+        let definition = kind.id.is_custom().then(|| crd::definition_of(&self.store.view(), kind)).flatten();
         let Some(definition) = definition else { return Ok(()) };
         let mut due: Vec<&mut Bytes> =
             stored.filter(|json| !conversion::is_presentable(&definition, kind, json)).collect();
@@ -110,7 +110,7 @@ impl Front {
 
     pub(crate) async fn present_reply(&self, request: &Request, reply: &mut Reply) -> Result<(), Status> {
         let kind = request.served.kind;
-        let definition = custom::definition_of(&self.store.view(), kind);
+        let definition = crd::definition_of(&self.store.view(), kind);
         if let Reply::Object { warnings, .. } | Reply::Value { warnings, .. } = reply {
             warnings.extend(definition.and_then(|definition| definition.version(kind.version)?.deprecation.clone()));
         }

@@ -218,9 +218,9 @@ impl Front {
 
     /// A built-in or custom resource. An empty version selects the preferred one.
     pub async fn find_served(&self, group: &str, version: &str, plural: &str) -> Option<objects::Served> {
-        match custom::find_served(&self.store.view(), group, version, plural) {
+        match crd::find_served(&self.store.view(), group, version, plural) {
             // Its definition may be newer than this master's state.
-            None if group.contains('.') => custom::find_served(&self.store.read().await.ok()?, group, version, plural),
+            None if group.contains('.') => crd::find_served(&self.store.read().await.ok()?, group, version, plural),
             found => found,
         }
     }

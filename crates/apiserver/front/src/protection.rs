@@ -336,7 +336,7 @@ pub enum Writer {
 /// Whether a namespace holds less than `bytes_max`. It reads no more than that.
 fn is_smaller_than(view: &View, namespace: &str, bytes_max: usize) -> bool {
     let kinds: BTreeSet<_> =
-        custom::served(view).filter(|served| served.kind.namespaced).map(|served| served.kind.id).collect();
+        crd::served(view).filter(|served| served.kind.namespaced).map(|served| served.kind.id).collect();
     let mut n_bytes = 0;
     kinds.into_iter().flat_map(|kind| view.list(kind, namespace, None)).all(|record| {
         n_bytes += record.json.len();

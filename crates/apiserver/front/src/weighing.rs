@@ -14,7 +14,7 @@ pub(crate) fn n_bytes(request: &Request, key: &Key, view: &View) -> usize {
 /// The weight of a write, from its size and from the schemas and expressions that it can run.
 pub(crate) fn weight(request: &Request, n_bytes: usize, view: &View) -> Weight {
     let (kind, weight) = (request.served.kind, Weight::of_bytes(n_bytes));
-    let passes = custom::definition_of(view, kind).map_or(Some(1), |definition| definition.passes_max());
+    let passes = crd::definition_of(view, kind).map_or(Some(1), |definition| definition.passes_max());
     let is_light = passes.is_some_and(|passes| Weight::of_bytes(n_bytes.saturating_mul(passes)) == Weight::Light)
         && kind.id != registry::DEFINITION
         && kind.group != objects::kinds::admission::GROUP
@@ -37,7 +37,7 @@ mod tests {
 
     fn json_patch(op: &str) -> Request {
         let view = View::new(State::new());
-        let served = custom::served(&view).find(|served| served.kind.id == registry::CONFIG_MAP).unwrap();
+        let served = crd::served(&view).find(|served| served.kind.id == registry::CONFIG_MAP).unwrap();
         let request = Request::new(authz::Identity::system(), api::Verb::Patch, served);
         let body = api::Body::parse(json!([{"op": op}]).to_string().as_bytes()).unwrap();
         Request { patch: Some(Patch::Json), body, ..request }

@@ -1,7 +1,7 @@
 //! How a value is divided into parts that can have different managers.
 
 use compact_str::{CompactString, format_compact};
-use custom::Schema;
+use crd::Schema;
 use objects::Value;
 use objects::fields::{self, Field, Type};
 use serde::Serializer;

@@ -169,7 +169,7 @@ fn what_admission_adds_to_a_pod_has_no_manager() {
 fn an_applied_empty_list_is_not_pruned() {
     let list = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}});
     let schema =
-        custom::Schema::of_resource(&json!({"type": "object", "properties": {"l": list}}), "", &mut Default::default());
+        crd::Schema::of_resource(&json!({"type": "object", "properties": {"l": list}}), "", &mut Default::default());
     let writer = crate::Writer {
         manager: "a",
         api_version: "v1",

@@ -16,7 +16,7 @@ fn custom(access: &Access) -> Result<Vec<&'static Kind>> {
             Revision(0),
             crd.to_string().into(),
         )?;
-        kinds.extend(custom::declared_in(&record).served().map(|served| served.kind));
+        kinds.extend(crd::declared_in(&record).served().map(|served| served.kind));
     }
     Ok(kinds)
 }

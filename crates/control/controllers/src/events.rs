@@ -24,7 +24,7 @@ pub fn event(
     Event { ty, reason, message }: Event,
     now: Timestamp,
 ) -> Action {
-    let kind = custom::kind_by_id(view, about.key.kind).unwrap_or(&registry::CUSTOM);
+    let kind = crd::kind_by_id(view, about.key.kind).unwrap_or(&registry::CUSTOM);
     let namespace = if about.key.namespace.is_empty() { "default" } else { about.key.namespace.as_str() };
     let time = now.rfc3339();
     let mut object = json!({

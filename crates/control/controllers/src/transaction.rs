@@ -45,7 +45,7 @@ fn add(
         Action::Create { kind, object } => {
             let (op, checks) = api::reviewed_creation(
                 object,
-                custom::kind_by_id(view, kind).unwrap_or(&registry::CUSTOM),
+                crd::kind_by_id(view, kind).unwrap_or(&registry::CUSTOM),
                 view,
                 context,
                 responses,
@@ -80,7 +80,7 @@ pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) 
 /// The event that tells an object's owner why the object was rejected.
 fn failed_creation(object: Object, why: &str, view: &View, now: Timestamp) -> Option<Action> {
     let owner = object.metadata().owner_references().first()?;
-    let kind = custom::kind_named(view, owner.api_version(), owner.kind())?;
+    let kind = crd::kind_named(view, owner.api_version(), owner.kind())?;
     let owner = view.get(&Key::new(kind.id, object.namespace(), owner.name()))?;
     // With the drawn name in it, every attempt would be a new event.
     let name = object.name();

@@ -16,8 +16,8 @@ pub(crate) fn versions(event: &Event) -> impl Iterator<Item = &Record> {
 /// The keys of the owners of an object that are of a known kind.
 pub(crate) fn owners(record: &Record, view: &View) -> impl Iterator<Item = Key> {
     record.header.owners.iter().filter_map(|owner| {
-        let kind = custom::kind_named(view, &owner.api_version, &owner.kind)
-            .or_else(|| registry::by_kind_name(&owner.kind))?;
+        let kind =
+            crd::kind_named(view, &owner.api_version, &owner.kind).or_else(|| registry::by_kind_name(&owner.kind))?;
         Some(Key::new(kind.id, if kind.namespaced { &record.key.namespace } else { "" }, &owner.name))
     })
 }

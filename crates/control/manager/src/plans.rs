@@ -105,7 +105,7 @@ impl Prepared {
         }
         let (view, mut follows_single) = (front.store.view(), false);
         let has_hooks =
-            |place: &Key| custom::kind_by_id(&view, place.kind).is_none_or(|kind| api::hooks::may_apply(&view, kind));
+            |place: &Key| crd::kind_by_id(&view, place.kind).is_none_or(|kind| api::hooks::may_apply(&view, kind));
         for action in actions {
             let (is_event, place) = (action.kind() == registry::EVENT, place_of(&action));
             if std::mem::take(&mut follows_single) && is_event {

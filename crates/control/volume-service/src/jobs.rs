@@ -17,7 +17,7 @@ use volume_protocol::{Error, Job, Outcome, Request, Response, Subject, Work};
 pub fn snapshot_kind(view: &View) -> Option<KindId> {
     let definition =
         view.get(&Key::new(registry::DEFINITION, "", &format!("volumesnapshotcontents.{SNAPSHOT_GROUP}")))?;
-    Some(custom::definition_in(definition)?.id)
+    Some(crd::definition_in(definition)?.id)
 }
 
 pub(crate) fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {

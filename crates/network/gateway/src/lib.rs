@@ -36,8 +36,8 @@ const OTHER_PLURALS: [&str; 5] =
     ["gatewayclasses", "gateways", "listenersets", "referencegrants", "backendtlspolicies"];
 
 /// The definition of a kind, if it is installed.
-pub fn definition(objects: &dyn Objects, plural: &str) -> Option<Arc<custom::Definition>> {
-    custom::definition_in(objects.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{GROUP}")))?)
+pub fn definition(objects: &dyn Objects, plural: &str) -> Option<Arc<crd::Definition>> {
+    crd::definition_in(objects.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{GROUP}")))?)
 }
 
 pub fn kind_ids(objects: &dyn Objects) -> impl Iterator<Item = KindId> + use<> {

@@ -59,7 +59,7 @@ impl Consumers {
         }
         let view = world.view();
         attempt(|| "the network plan".into(), || plan_network(&view));
-        for served in custom::served(&view) {
+        for served in crd::served(&view) {
             for record in view.list(served.kind.id, "", None) {
                 let print = || {
                     let mut object = record.value();

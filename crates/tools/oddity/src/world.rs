@@ -160,7 +160,7 @@ impl World {
     /// Changes the spec or the status of an existing object, or deletes it.
     fn disturb(&mut self) {
         let record = self.any_record();
-        let Some(kind) = custom::kind_by_id(&self.view(), record.key.kind) else { return };
+        let Some(kind) = crd::kind_by_id(&self.view(), record.key.kind) else { return };
         let mut request = World::request(Served::stored(kind), Verb::Update, &record.key.name, record.value());
         request.namespace = record.key.namespace.to_string();
         match self.rng.below(8) {
@@ -208,7 +208,7 @@ impl World {
             });
             self.create(registry::DEFINITION, definition);
             self.reconcile_all();
-            let served = custom::find_served(&self.view(), gateway::GROUP, "v1", plural).unwrap();
+            let served = crd::find_served(&self.view(), gateway::GROUP, "v1", plural).unwrap();
             let request = World::request(served, Verb::Create, "", json!({"metadata": {"name": "a"}, "spec": spec}));
             self.send_mutated(request, if kind == "GatewayClass" { 0 } else { 3 });
         }

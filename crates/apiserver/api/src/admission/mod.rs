@@ -101,7 +101,7 @@ pub(crate) fn validate_schemas(
         trust::validate(object, errors);
     }
     if kind.id == registry::DEFINITION {
-        custom::check_definition(object, old, errors);
+        crd::check_definition(object, old, errors);
     }
     crate::hooks::check_expressions(kind, object, errors);
     Ok(())
@@ -178,7 +178,7 @@ pub(crate) fn may_read_parameters(identity: &Identity, kind: &Kind, object: &Val
         _ => return Ok(()),
     };
     let Some(named) = policy.at("spec").get("paramKind") else { return Ok(()) };
-    let (group, plural) = custom::kind_named(view, named.text("apiVersion"), named.text("kind"))
+    let (group, plural) = crd::kind_named(view, named.text("apiVersion"), named.text("kind"))
         .map_or(("*", "*"), |kind| (kind.group, kind.plural));
     match authz::authorize(
         view,

@@ -1,4 +1,4 @@
-//! Rules for CustomResourceDefinitions. `custom` has those that its own evaluation depends on.
+//! Rules for CustomResourceDefinitions. `crd` has those that its own evaluation depends on.
 
 use super::rule::{Check::*, Format::*, *};
 use objects::Value;

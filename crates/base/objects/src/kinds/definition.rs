@@ -1,4 +1,4 @@
-//! CustomResourceDefinition. The crate `custom` checks its schemas and turns it into kinds.
+//! CustomResourceDefinition. The crate `crd` checks its schemas and turns it into kinds.
 
 use super::admission::{default_client, validate_client};
 use super::require;

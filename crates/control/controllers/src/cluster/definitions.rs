@@ -79,7 +79,7 @@ fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Opti
         .list(registry::DEFINITION, "", None)
         .filter(|other| other.key != record.key && other.key.name.split_once('.').is_some_and(|(_, own)| own == group));
     let holders = others
-        .map(|other| (other, custom::declared_in(other)))
+        .map(|other| (other, crd::declared_in(other)))
         .filter(|(other, definition)| definition.is_established || other.header.revision < record.header.revision);
     let kinds: Vec<&Kind> = holders.filter_map(|(_, definition)| Some(definition.versions.first()?.kind)).collect();
     let fields = [
@@ -135,7 +135,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     {
         CustomResourceDefinition::edit(&mut crd).status().accepted_names().set(accepted);
         report(&mut crd, ("NamesAccepted", false, reason, &message), now);
-        if !custom::declared_in(record).is_established {
+        if !crd::declared_in(record).is_established {
             report(&mut crd, ("Established", false, "NotAccepted", "not all names are accepted"), now);
         }
     } else {

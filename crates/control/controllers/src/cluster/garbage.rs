@@ -85,7 +85,7 @@ enum Fate {
 
 fn fate(view: &View, dependent: &Record, owner: &OwnerRef) -> Fate {
     // Owners of kinds we do not know cannot be judged: they are left alone.
-    let Some(kind) = custom::kind_named(view, &owner.api_version, &owner.kind) else {
+    let Some(kind) = crd::kind_named(view, &owner.api_version, &owner.kind) else {
         return Fate::Lives;
     };
     if kind.namespaced && dependent.key.namespace.is_empty() {

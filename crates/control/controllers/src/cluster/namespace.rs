@@ -33,7 +33,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (mut left, mut finalizers) = (BTreeMap::new(), BTreeMap::new());
     let mut more = false;
     let has_pods = context.view.list(registry::POD, &key.name, None).next().is_some();
-    for kind in custom::kinds(context.view).filter(|kind| kind.namespaced) {
+    for kind in crd::kinds(context.view).filter(|kind| kind.namespaced) {
         // Terminating pods keep their credentials, configuration and isolation (KEP-5080). Workloads are deleted with
         // their pods, because they would try to replace them.
         if has_pods && kind.id != registry::POD && kind.template.is_empty() {

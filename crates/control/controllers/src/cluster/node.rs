@@ -296,8 +296,7 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
 
 /// Whether a custom resource controls the pod.
 fn has_operator(pod: &Record, context: &Context) -> bool {
-    let kind =
-        pod.header.controller().and_then(|owner| custom::kind_named(context.view, &owner.api_version, &owner.kind));
+    let kind = pod.header.controller().and_then(|owner| crd::kind_named(context.view, &owner.api_version, &owner.kind));
     kind.is_some_and(|kind| kind.id.is_custom())
 }
 

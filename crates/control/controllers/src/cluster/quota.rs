@@ -37,7 +37,7 @@ fn quotas_of(event: &Event, view: &View) -> Vec<Key> {
     let later = (event.revision.0 + 1..=event.txn_end.0).rev();
     let charged =
         BTreeSet::from_iter(later.map_while(|at| Some(&view.event(registry::RESOURCE_QUOTA, Revision(at))?.key)));
-    let kind = custom::kind_by_id(view, event.key.kind);
+    let kind = crd::kind_by_id(view, event.key.kind);
     let is_stale = |quota: &Record| {
         kind.is_none_or(|kind| api::quota::limits(quota, kind))
             && (event.old.is_some() || !charged.contains(&quota.key))

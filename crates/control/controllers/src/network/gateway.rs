@@ -39,7 +39,7 @@ fn matters(event: &Event, view: &View) -> bool {
             is_installed()
         }
         _ if gateway::hosts::matters(&event.key) => is_installed(),
-        kind => kind.is_custom() && custom::kind_by_id(view, kind).is_some_and(|kind| kind.group == gateway::GROUP),
+        kind => kind.is_custom() && crd::kind_by_id(view, kind).is_some_and(|kind| kind.group == gateway::GROUP),
     }
 }
 

@@ -416,7 +416,7 @@ fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
     let names = json!({"plural": "databases", "kind": "Database"});
     let spec = json!({"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]});
     cluster.add(registry::DEFINITION, "databases.example.com", json!({"spec": spec}), json!({}));
-    let kind = custom::kind_named(&cluster.view(), "example.com/v1", "Database").unwrap();
+    let kind = crd::kind_named(&cluster.view(), "example.com/v1", "Database").unwrap();
     let metadata = json!({"namespace": "default", "name": "db", "uid": "db-uid"});
     let database = json!({"apiVersion": "example.com/v1", "kind": "Database", "metadata": metadata});
     let op = state::Op::Create { key: Key::new(kind.id, "default", "db"), object: objects::record::encode(&database) };

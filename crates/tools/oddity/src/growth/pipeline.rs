@@ -93,7 +93,7 @@ static BASE: LazyLock<Cluster> = LazyLock::new(|| {
 
 /// A request that creates an object of the Gateway API.
 pub(super) fn create_gateway_object(plural: &str, object: Value) -> Request {
-    World::request(custom::find_served(&BASE.view(), gateway::GROUP, "v1", plural).unwrap(), Verb::Create, "", object)
+    World::request(crd::find_served(&BASE.view(), gateway::GROUP, "v1", plural).unwrap(), Verb::Create, "", object)
 }
 
 impl Cluster {

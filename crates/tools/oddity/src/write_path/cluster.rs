@@ -111,7 +111,7 @@ impl Cluster {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let is_wanted =
             |served: &Served| object["apiVersion"] == served.api_version() && object["kind"] == served.kind.kind;
-        let served = custom::served(&self.view()).find(is_wanted).unwrap_or_else(|| panic!("not served: {object}"));
+        let served = crd::served(&self.view()).find(is_wanted).unwrap_or_else(|| panic!("not served: {object}"));
         let identity = authz::Identity { user: "admin".into(), groups: vec!["system:masters".into()] };
         let mut request = Request::new(identity, verb, served);
         if served.kind.namespaced {

@@ -147,7 +147,7 @@ impl<'a> Attempt<'a> {
     /// The version in which a webhook or policy sees this attempt, if its criteria match. `rules` names their list.
     fn matched(&self, criteria: MatchResources, rules: &str, object: &Value) -> Option<Served> {
         let (own, rules) = (self.request.served, criteria.member(rules).cast::<List<NamedRuleWithOperations>>());
-        let others = custom::definition_of(self.view, own.kind).map_or_else(
+        let others = crd::definition_of(self.view, own.kind).map_or_else(
             || registry::served().filter(|other| other.kind.id == own.kind.id).collect(),
             |definition| definition.served().collect::<Vec<_>>(),
         );

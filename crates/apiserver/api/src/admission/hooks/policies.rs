@@ -26,7 +26,7 @@ pub(super) fn parameters(
     if !named.is_set() || !reference.is_set() {
         return Ok(vec![Value::Null]);
     }
-    let kind = custom::kind_named(attempt.view, named.api_version(), named.kind())
+    let kind = crd::kind_named(attempt.view, named.api_version(), named.kind())
         .ok_or_else(|| format!("failed to configure policy: the paramKind {} is not served", named.kind()))?;
     let namespace = match reference.namespace() {
         _ if !kind.namespaced => "",

@@ -49,7 +49,7 @@ pub fn limits(quota: &Record, kind: &Kind) -> bool {
 pub fn used(quota: &Record, view: &View) -> Resources {
     let mut used: Resources = Amounts::of(quota).hard.keys().map(|name| (name.clone(), 0)).collect();
     let parsed = quota.value();
-    for kind in custom::kinds(view).filter(|kind| kind.namespaced && limits(quota, kind)) {
+    for kind in crd::kinds(view).filter(|kind| kind.namespaced && limits(quota, kind)) {
         let all = view.list(kind.id, &quota.key.namespace, None);
         for record in all.filter(|record| covers(ResourceQuota::of(&parsed), kind, record.view())) {
             let read = || Usage(usage(kind, record.view()));
@@ -168,7 +168,7 @@ pub fn charge(txn: &mut Txn, view: &View) -> Result<(), Status> {
     let mut charged = BTreeMap::new();
     for op in txn.ops.iter().filter(|op| applies(view, op.key())) {
         let (Op::Create { key, object } | Op::Update { key, object, .. }, Some(kind)) =
-            (op, custom::kind_by_id(view, op.key().kind))
+            (op, crd::kind_by_id(view, op.key().kind))
         else {
             continue;
         };

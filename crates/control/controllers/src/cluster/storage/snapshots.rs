@@ -31,7 +31,7 @@ const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being
 
 pub(super) fn kind(view: &View, plural: &str) -> Option<KindId> {
     let definition = view.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{SNAPSHOT_GROUP}")))?;
-    Some(custom::definition_in(definition)?.id)
+    Some(crd::definition_in(definition)?.id)
 }
 
 fn all(view: &View) -> Vec<Key> {

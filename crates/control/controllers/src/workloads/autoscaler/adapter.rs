@@ -43,7 +43,7 @@ fn selector_text(selector: &Value) -> String {
 
 fn kind_of(reference: CrossVersionObjectReference, view: &View) -> Result<&'static objects::Kind, String> {
     let group = reference.api_version().split_once('/').map(|(group, _)| group);
-    custom::kinds(view)
+    crd::kinds(view)
         .find(|kind| kind.kind == reference.kind() && group.is_none_or(|group| group == kind.group))
         .ok_or_else(|| format!("the kind {} is not served", reference.kind()))
 }

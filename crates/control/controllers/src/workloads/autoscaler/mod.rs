@@ -57,8 +57,8 @@ fn target<'a>(
 ) -> Result<(&'static Kind, &'a Arc<Record>), String> {
     let (kind, name) = (reference.kind(), reference.name());
     let group = reference.api_version().split_once('/').map(|(group, _)| group);
-    let found = custom::kinds(view)
-        .find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
+    let found =
+        crd::kinds(view).find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
     let found = found.ok_or_else(|| format!("{kind} has no scale subresource"))?;
     let is_rival = |other: &&Arc<Record>| {
         let target = other.view::<HorizontalPodAutoscaler>().spec().scale_target_ref();
