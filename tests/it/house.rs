@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 const BRAINS: [&str; 21] = [
     "moves",
-    "mover",
+    "volume-mover",
     "mesh",
     "edge-config",
     "oci",

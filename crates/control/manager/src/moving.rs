@@ -7,13 +7,13 @@ use front::Front;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use mover::{Eviction, Mover, Round};
 use objects::Event;
 use state::LeaderId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use stdx::contain::{self, Unit};
 use tokio::time::Instant;
+use volume_mover::{Eviction, Mover, Round};
 
 /// For changes of pods, nodes and budgets, and for time itself.
 const TICK: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ async fn evict(front: &Front, leader: LeaderId, Eviction { pod, claim }: Evictio
         let event = Event::warning("FailedEviction", format!("Pod {}: {}", pod.key.name, status.message));
         let event = {
             let view = front.store.view();
-            view.get(&claim).map(|claim| controllers::event(&view, claim, mover::COMPONENT, event, front.now()))
+            view.get(&claim).map(|claim| controllers::event(&view, claim, volume_mover::COMPONENT, event, front.now()))
         };
         if let Some(txn) = event.and_then(|event| transaction(front, event).ok().flatten()) {
             drop(propose(front, leader, txn).await);
@@ -52,7 +52,7 @@ async fn decide(front: &Front, mut mover: Mover) -> (Mover, Round) {
 
 /// Returns when another leader is in office. Every write has its preconditions, so an unknown outcome needs no care.
 pub(crate) async fn run(front: &Front, leader: LeaderId, meter: Meter) {
-    let (mut mover, mut watched) = (Mover::default(), mover::KINDS.map(|kind| front.store.watch(kind)));
+    let (mut mover, mut watched) = (Mover::default(), volume_mover::KINDS.map(|kind| front.store.watch(kind)));
     let (mut evicting, mut evictions) = (BTreeSet::new(), FuturesUnordered::<BoxFuture<String>>::new());
     loop {
         watched.iter_mut().for_each(|changes| changes.mark_unchanged());
