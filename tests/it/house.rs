@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const BRAINS: [&str; 21] = [
-    "moves",
+    "volume-moves",
     "volume-mover",
     "mesh",
     "edge-config",

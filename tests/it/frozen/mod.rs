@@ -5,13 +5,13 @@ pub(crate) mod host;
 
 use expected::{Objects, fixture, recorded};
 use host::{Controllers, Host};
-use moves::{Move, Phase, Stage};
 use objects::views::{Object, Pod};
 use objects::volumes::backup;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use testkit::eventually;
+use volume_moves::{Move, Phase, Stage};
 
 const OBJECTS: &str = "objects.jsonl.xz";
 /// What the pod `notes` prints: a file of its volume, a key of a ConfigMap, and a key of a Secret.
@@ -130,7 +130,7 @@ fn the_record_of_a_move_parses() {
         assert_eq!(record.bytes_per_second, 1 << 20);
         assert!(recorded.contains_key(&format!("PersistentVolume /{}", record.volume)));
 
-        let status = moves::Status::of(Object::of(&recorded["PersistentVolumeClaim shop/archive"])).unwrap();
+        let status = volume_moves::Status::of(Object::of(&recorded["PersistentVolumeClaim shop/archive"])).unwrap();
         assert_eq!(status.phase, Stage::Copying);
         assert_eq!(status.to, "worker-2");
     }

@@ -5,7 +5,6 @@
 use super::Lab;
 use super::moves::{node_of, start_set, status, store};
 use crate::cluster::{Cluster, mark, processes};
-use moves::Stage;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -15,6 +14,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use testkit::{assert_empty, eventually};
+use volume_moves::Stage;
 use volume_steps::{Operation, Step};
 
 const N_DEFAULT: usize = 6;

@@ -3,12 +3,12 @@
 use super::{Lab, transfers};
 use crate::cluster::{Cluster, IMAGE};
 use crate::workloads::template;
-use moves::{Stage, Status};
 use objects::storage::SELECTED_NODE;
 use objects::views::Object;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use testkit::eventually;
+use volume_moves::{Stage, Status};
 
 /// Creates a StatefulSet whose pod prefers worker-1, and mounts each claim under its name.
 pub(super) fn start_set(cluster: &Cluster, name: &str, claims: &[&str], script: &str) -> Value {

@@ -5,12 +5,12 @@ use super::moves::{node_of, start_set, status};
 use super::repositories::{back_up, claim_with_a_backup, restics, restoring, start_backup};
 use super::s3::{Fault, Server};
 use crate::cluster::{Cluster, processes};
-use moves::Stage;
 use objects::volumes::{JOB, backup};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use testkit::eventually;
+use volume_moves::Stage;
 
 /// At the lowest rate, 1 MiB/s, the copy takes 400 s, and advances by one percent every 4 s.
 const MOVED_BYTES: u64 = 400 << 20;

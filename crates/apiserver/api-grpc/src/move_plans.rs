@@ -5,11 +5,11 @@ use crate::placement::compute;
 use api::move_plan::{Member, Plan};
 use authz::Attributes;
 use front::Front;
-use moves::Request;
 use objects::{Key, Status, Timestamp, registry};
 use protos::observe as pb;
 use scheduler::{Model, Relocation};
 use state::View;
+use volume_moves::Request;
 
 fn predict(asked: &pb::PlanMoveRequest, view: &View, now: Timestamp) -> Result<pb::MovePlan, Status> {
     let key = Key::new(registry::PERSISTENT_VOLUME_CLAIM, &asked.namespace, &asked.claim);
@@ -35,7 +35,7 @@ fn predict(asked: &pb::PlanMoveRequest, view: &View, now: Timestamp) -> Result<p
             followers: &plan.followers(view),
             from: &from,
             to: request.named_target(),
-            capability: moves::CAPABILITY,
+            capability: volume_moves::CAPABILITY,
             is_reserved: plan.has_moving_member(),
             incoming: &[],
         };

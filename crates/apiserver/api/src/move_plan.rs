@@ -3,7 +3,6 @@
 //! Admission, the leader and the RPC `PlanMove` use the same plan. The scheduler chooses the node afterwards.
 
 use crate::disruption;
-use moves::Request;
 use objects::kinds::node::Summary;
 use objects::storage::{self, Claim, DataSource, SELECTED_NODE};
 use objects::views::{Object, PersistentVolume, PersistentVolumeClaim, Pod, VolumeSnapshotContent, Workload};
@@ -12,6 +11,7 @@ use objects::{Key, Record, Timestamp, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use volume_moves::Request;
 
 /// The switch is one transaction, and the volumes are copied at the same time.
 const CLAIMS_MAX: usize = 16;
@@ -95,7 +95,7 @@ pub fn is_ephemeral(claim: &Record) -> bool {
 
 /// Whether an operator has declared that the node's host will not return.
 pub fn is_lost(node: &str, view: &View) -> bool {
-    view.get(&Key::new(registry::NODE, "", node)).is_none_or(|node| node.annotation(moves::LOST).is_some())
+    view.get(&Key::new(registry::NODE, "", node)).is_none_or(|node| node.annotation(volume_moves::LOST).is_some())
 }
 
 /// Why a node can neither send nor receive a volume.
@@ -103,10 +103,10 @@ pub fn node_blocker(name: &str, view: &View) -> Option<String> {
     let Some(node) = view.get(&Key::new(registry::NODE, "", name)) else {
         return Some(format!("node {name} does not exist"));
     };
-    if node.annotation(moves::LOST).is_some() {
+    if node.annotation(volume_moves::LOST).is_some() {
         return Some(format!("node {name} is lost; continue with `balsa node retire --lost {name}`"));
     }
-    if !Summary::of(node).has_capability(moves::CAPABILITY) {
+    if !Summary::of(node).has_capability(volume_moves::CAPABILITY) {
         return Some(format!(
             "node {name} cannot move volumes; it needs a worker of version 0.6 or newer with containerd"
         ));

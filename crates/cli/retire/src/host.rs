@@ -5,7 +5,6 @@ use anyhow::{Result, bail};
 use cli_support::connection;
 use cli_support::discovery::Resource;
 use client::Access;
-use moves::{Move, Phase};
 use objects::kinds::node::internal_addresses;
 use objects::needs::NodeTerm;
 use objects::storage::{SELECTED_NODE, is_node_local};
@@ -15,6 +14,7 @@ use objects::{Timestamp, Value};
 use protos::cluster as pb;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use volume_moves::{Move, Phase};
 
 #[derive(Default)]
 pub(crate) struct Host {

@@ -6,13 +6,13 @@ use crate::host::{Host, Role, is_ready, labels};
 use anyhow::Result;
 use cli_support::progress::size;
 use inventory::pods;
-use moves::{Request, Stage};
 use objects::selector::Selector;
 use objects::views::{Object, PersistentVolume, Pod, PodDisruptionBudget};
 use objects::volumes::{SIZED_DRIVER, backup};
 use objects::{Timestamp, Value};
 use protos::observe::MovePlan;
 use std::collections::BTreeSet;
+use volume_moves::{Request, Stage};
 
 #[derive(Default)]
 pub(crate) struct Plan {
@@ -115,7 +115,8 @@ impl Plan {
     ) -> Result<()> {
         let name = Name::of(claim);
         let status = backup::Status::of(claim).map_err(|why| anyhow::anyhow!("claim {name}: {why}"))?;
-        if let Some(moving) = moves::Status::of(Object::of(claim)).filter(|moving| moving.phase == Stage::Switching)
+        if let Some(moving) =
+            volume_moves::Status::of(Object::of(claim)).filter(|moving| moving.phase == Stage::Switching)
             && !matches!(Request::of(Object::of(claim)), Some(Request::Restore(_)))
         {
             self.volumes.push(format!("{start} returns to {}, because its move had not ended", moving.from));
@@ -292,7 +293,7 @@ mod tests {
     #[test]
     fn the_copies_that_survive_a_lost_host_are_named() {
         let claimed = |name: &str, phase: &str| {
-            let annotations = json!({moves::STATUS: json!({"phase": phase, "from": "b"}).to_string()});
+            let annotations = json!({volume_moves::STATUS: json!({"phase": phase, "from": "b"}).to_string()});
             let claim = json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}});
             Volume { object: json!({}), role: Role::Claimed(claim) }
         };

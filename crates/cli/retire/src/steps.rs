@@ -6,10 +6,10 @@ use crate::plan::Plan;
 use crate::{Args, Membership, drain, volume};
 use anyhow::{Result, bail, ensure};
 use cli_support::{connection, eprintln, println};
-use moves::Request;
 use objects::json;
 use objects::views::{Object, VolumeAttachment};
 use std::time::{Duration, Instant};
+use volume_moves::Request;
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// A pod that tolerates the cordon can get a new volume during the drain.
@@ -51,7 +51,10 @@ impl Steps<'_> {
             host::claims(&volumes).filter(|(_, volume)| objects::volumes::moves::is_moving(Object::of(volume)));
         for (claim, _) in moving {
             if let Some(requester) = volume::requester(self.api, &Name::of(claim))? {
-                self.api.merge(&requester.claim_path(), &json!({"metadata": {"annotations": {moves::RATE: rate}}}))?;
+                self.api.merge(
+                    &requester.claim_path(),
+                    &json!({"metadata": {"annotations": {volume_moves::RATE: rate}}}),
+                )?;
             }
         }
         Ok(())
@@ -85,7 +88,7 @@ impl Steps<'_> {
 
     fn empty_node(&self) -> Result<()> {
         let (api, name) = (self.api, self.host.name.as_str());
-        let metadata = json!({"labels": {EXCLUDED: "true"}, "annotations": {moves::RETIRING: "true"}});
+        let metadata = json!({"labels": {EXCLUDED: "true"}, "annotations": {volume_moves::RETIRING: "true"}});
         api.merge(&node_path(name), &json!({"metadata": metadata, "spec": {"unschedulable": true}}))?;
         println!("Cordoned {name}.");
         for _ in 0..ROUNDS_MAX {
@@ -168,7 +171,7 @@ impl Steps<'_> {
             return Ok(());
         }
         self.revoke_worker()?;
-        api.merge(&node_path(name), &json!({"metadata": {"annotations": {moves::LOST: "true"}}}))?;
+        api.merge(&node_path(name), &json!({"metadata": {"annotations": {volume_moves::LOST: "true"}}}))?;
         let (request, mut requested) = (Request::Restore(name.into()), Vec::new());
         for claim in &plan.restorable {
             match volume::request(api, claim, Some(&request), None) {

@@ -6,10 +6,10 @@ use cli_support::connection::Where;
 use cli_support::progress::size;
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
-use moves::{Request, Stage, Status};
 use objects::views::Object;
 use objects::volumes::moves::REQUESTS;
 use objects::{Value, json};
+use volume_moves::{Request, Stage, Status};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -61,11 +61,11 @@ pub(crate) fn request(api: &Api, claim: &Name, request: Option<&Request>, rate: 
         set(key, node.into());
         // The result of an earlier move must not be taken for that of this one.
         if running(&get(api, claim)?).is_none() {
-            set(moves::STATUS, Value::Null);
+            set(volume_moves::STATUS, Value::Null);
         }
     }
     if let Some(rate) = rate {
-        set(moves::RATE, rate.into());
+        set(volume_moves::RATE, rate.into());
     }
     api.merge(&claim.claim_path(), &json!({"metadata": {"annotations": annotations}})).map(drop)
 }

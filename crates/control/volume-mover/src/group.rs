@@ -3,7 +3,6 @@
 use crate::{Context, Eviction, writes};
 use api::move_plan::{self, Plan, is_lost, is_ready, node_blocker};
 use controllers::Action;
-use moves::{Facts, KEPT_MS, Move, Next, Phase, Request, Stage, Status};
 use objects::storage::SELECTED_NODE;
 use objects::views::{Object, PersistentVolume};
 use objects::volumes::JOB;
@@ -13,6 +12,7 @@ use scheduler::Relocation;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use volume_moves::{Facts, KEPT_MS, Move, Next, Phase, Request, Stage, Status};
 
 pub(crate) struct Group<'a> {
     pub(crate) namespace: &'a str,
@@ -226,9 +226,9 @@ impl<'a> Group<'a> {
             if matches!(first.phase, Phase::Stopping | Phase::Switched) { self.pods(context.view) } else { Vec::new() };
         pods.retain(|pod| pod.header.deletion.is_none() && pod.header.node_name.as_deref() == Some(&first.from));
         let records = Vec::from_iter(self.parts.iter().map(|part| part.moving.clone()));
-        let mut next = moves::next(&records, &self.facts(requester, !pods.is_empty(), context));
+        let mut next = volume_moves::next(&records, &self.facts(requester, !pods.is_empty(), context));
 
-        let rate = requester.map_or(first.bytes_per_second, |claim| moves::bytes_per_second(claim.view()));
+        let rate = requester.map_or(first.bytes_per_second, |claim| volume_moves::bytes_per_second(claim.view()));
         let is_copying = first.phase == Phase::Copying && !first.request.is_restore();
         if is_copying && rate != first.bytes_per_second && matches!(next, Next::Wait(_)) {
             next = Next::Pause { why: "the rate limit has changed".into(), is_failure: false };

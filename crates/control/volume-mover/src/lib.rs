@@ -12,7 +12,6 @@ mod writes;
 
 use controllers::Action;
 use group::Group;
-use moves::{Move, Phase, Request};
 use objects::stored::Unreadable;
 use objects::views::PersistentVolume;
 use objects::volumes::moves::is_moving;
@@ -22,6 +21,7 @@ use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
+use volume_moves::{Move, Phase, Request};
 
 /// The kinds whose changes start or advance a move at once. Everything else is noticed by the next periodic round.
 pub const KINDS: [KindId; 2] = [registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME];
@@ -78,8 +78,11 @@ impl Context<'_> {
         // A panic must not leave a model that is half changed.
         let mut model = self.model.take().unwrap_or_default();
         model.sync(self.view);
-        let chosen =
-            model.relocation_target(Relocation { capability: moves::CAPABILITY, incoming: &incoming, ..relocation });
+        let chosen = model.relocation_target(Relocation {
+            capability: volume_moves::CAPABILITY,
+            incoming: &incoming,
+            ..relocation
+        });
         *self.model = Some(model);
         chosen
     }
@@ -94,7 +97,7 @@ fn is_indexed(record: &Record) -> bool {
     if record.key.kind == registry::PERSISTENT_VOLUME_CLAIM {
         return Request::of(record.view()).is_some();
     }
-    record.annotation(moves::RECORD).is_some() || is_moving(record.view())
+    record.annotation(volume_moves::RECORD).is_some() || is_moving(record.view())
 }
 
 fn namespace_of(volume: &Record) -> &str {

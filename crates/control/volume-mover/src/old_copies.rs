@@ -2,11 +2,11 @@
 
 use crate::{Context, writes};
 use api::move_plan::{is_lost, is_ready};
-use moves::{KEPT_MS, Move};
 use objects::storage::SELECTED_NODE;
 use objects::{Key, Record, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use volume_moves::{KEPT_MS, Move};
 
 /// A volume has at most one old copy, and that ends with it. Otherwise a namespace could fill the nodes beyond its quota.
 pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {

@@ -3,12 +3,12 @@
 use crate::{Context, writes};
 use api::move_plan::{Member, Plan, is_ready};
 use controllers::Action;
-use moves::{Move, Request, Stage, Status};
 use objects::volumes::moves::{COPYING, HELD, is_moving};
 use objects::{Event, Record, registry};
 use scheduler::Relocation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use volume_moves::{Move, Request, Stage, Status};
 
 /// The moves from a node and to it together.
 const PER_NODE_MAX: usize = 2;
@@ -140,7 +140,7 @@ fn try_start(claim: &Arc<Record>, request: &Request, context: &mut Context) -> T
 fn start(claim: &Arc<Record>, request: &Request, plan: &Plan, to: &str, context: &mut Context) {
     let (now, from) = (context.now, plan.from);
     let mut shared = Move::new(&format!("{:x}", now.0), (&claim.key.name, request), (from, to), now.0);
-    shared.bytes_per_second = moves::bytes_per_second(claim.view());
+    shared.bytes_per_second = volume_moves::bytes_per_second(claim.view());
     if !request.is_restore() && !is_ready(from, context.view) {
         shared.pause(&format!("node {from} is not ready"), false, now.0);
     }

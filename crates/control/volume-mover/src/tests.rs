@@ -1,13 +1,13 @@
 //! Moves on a small state. The tests play the workers and the controllers of pods.
 
 use super::*;
-use moves::{Duty, KEPT_MS, Stage, Status};
 use objects::storage::{LOCAL_DRIVER, SELECTED_NODE};
 use objects::views::Object;
 use objects::volumes::moves::{FROM, RESTORE, TO, is_held};
 use objects::volumes::{JOB, SIZED_DRIVER, SIZED_RESOURCE, backup};
 use objects::{Value, json, record};
 use state::{LeaderId, Op, State, Txn};
+use volume_moves::{Duty, KEPT_MS, Stage, Status};
 
 const CLAIM: KindId = registry::PERSISTENT_VOLUME_CLAIM;
 const VOLUME: KindId = registry::PERSISTENT_VOLUME;
@@ -36,7 +36,7 @@ impl Cluster {
         let mut cluster =
             Cluster { state: State::new(), mover: Mover::default(), now: Timestamp(1 << 40), evicted: Vec::new() };
         for (name, sized) in [("a", "10Gi"), ("b", "9Gi"), ("c", "3Gi")] {
-            let metadata = json!({"annotations": {"balsa.dev/capabilities": moves::CAPABILITY}, "labels": {"fast": (name == "c").to_string()}});
+            let metadata = json!({"annotations": {"balsa.dev/capabilities": volume_moves::CAPABILITY}, "labels": {"fast": (name == "c").to_string()}});
             let status = json!({
                 "allocatable": {"cpu": "4", "memory": "8Gi", "pods": "10"}, "capacity": {SIZED_RESOURCE: sized},
                 "conditions": [{"type": "Ready", "status": "True"}],
@@ -142,7 +142,11 @@ impl Cluster {
     fn report(&mut self, change: impl Fn(&mut Move)) -> &mut Cluster {
         for (name, mut moving) in self.copies() {
             change(&mut moving);
-            self.put(VOLUME, &name, json!({"metadata": {"annotations": {moves::RECORD: json!(moving).to_string()}}}));
+            self.put(
+                VOLUME,
+                &name,
+                json!({"metadata": {"annotations": {volume_moves::RECORD: json!(moving).to_string()}}}),
+            );
         }
         self.settle()
     }
@@ -211,7 +215,7 @@ fn an_unreadable_record_keeps_the_holds_of_its_group() {
     let mut cluster = with_database();
     cluster.annotate("data", TO, Some("b")).report(|moving| moving.is_copied = true);
     let (name, moving) = cluster.copies().remove(0);
-    let with_record = |record: String| json!({"metadata": {"annotations": {moves::RECORD: record}}});
+    let with_record = |record: String| json!({"metadata": {"annotations": {volume_moves::RECORD: record}}});
     cluster.put(VOLUME, &name, with_record(json!(moving).to_string().replace("nStops", "stops")));
     let round = cluster.mover.round(&cluster.view(), cluster.now);
     assert_eq!(Vec::from_iter(round.actions.iter().map(Action::kind)), [registry::EVENT]);
@@ -229,7 +233,7 @@ fn a_volume_has_one_old_copy_and_only_while_it_exists() {
     cluster.claim("data", SIZED_DRIVER, "a");
     cluster.annotate("data", FROM, Some("a")).complete();
     assert_eq!(
-        (cluster.place("data").0, moves::Request::of(Object::of(&cluster.get(CLAIM, "data")))),
+        (cluster.place("data").0, volume_moves::Request::of(Object::of(&cluster.get(CLAIM, "data")))),
         ("b".into(), None)
     );
     assert_eq!(cluster.annotate("data", FROM, Some("a")).copies().len(), 1, "a request that is met starts nothing");
@@ -367,7 +371,7 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
     let mut cluster = with_database();
     let status = json!({"id": "0123abcd"}).to_string();
     cluster.put(CLAIM, "data", json!({"metadata": {"annotations": {backup::SECRET: "s", backup::STATUS: status}}}));
-    cluster.put(registry::NODE, "a", json!({"metadata": {"annotations": {moves::LOST: "true"}}}));
+    cluster.put(registry::NODE, "a", json!({"metadata": {"annotations": {volume_moves::LOST: "true"}}}));
     assert!(cluster.annotate("data", RESTORE, Some("a")).status("data").message.contains("node a is not retired"));
 
     let (mut trust, mut secret) = (trust::Trust::default(), json!({}));

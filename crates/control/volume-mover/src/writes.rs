@@ -2,7 +2,6 @@
 
 use api::move_plan::Member;
 use controllers::Action;
-use moves::{Move, Request};
 use objects::storage::SELECTED_NODE;
 use objects::views::{Object, PersistentVolume, ReclaimPolicy};
 use objects::volumes::moves::MOVING;
@@ -10,6 +9,7 @@ use objects::volumes::protocol::Source;
 use objects::volumes::{JOB, JOB_NODE, SOURCE};
 use objects::{Record, Timestamp, Value, json};
 use std::sync::Arc;
+use volume_moves::{Move, Request};
 
 /// With this annotation, the volume controller reclaims a volume whose claim is bound to another.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -81,7 +81,7 @@ pub(crate) fn set_released(copy: &mut Value, reason: &str, message: &str, now: T
 
 /// Leaves a copy to the volume controller, which has its worker delete it.
 pub(crate) fn discard(copy: &mut Value, now: Timestamp) {
-    remove_annotation(copy, moves::RECORD);
+    remove_annotation(copy, volume_moves::RECORD);
     if Object::of(copy).label(JOB).is_some() {
         Object::edit(copy).metadata().labels().members_mut().remove(JOB);
     }

@@ -105,7 +105,9 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
             };
             Some(job(objects::storage::LOCAL_DRIVER, volume.spec().csi().volume_handle(), work))
         }
-        registry::PERSISTENT_VOLUME if object.label(JOB).is_none() && object.annotation(moves::RECORD).is_some() => {
+        registry::PERSISTENT_VOLUME
+            if object.label(JOB).is_none() && object.annotation(volume_moves::RECORD).is_some() =>
+        {
             let (handle, work) = transfers::work_of(record, node)?;
             Some(job(PersistentVolume::of(&object).spec().csi().driver(), &handle, work))
         }

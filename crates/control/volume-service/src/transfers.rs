@@ -3,13 +3,13 @@
 use crate::Changes;
 use crate::jobs::{claim_of, subject};
 use api::WorkerCall;
-use moves::{Duty, Move, Phase};
 use objects::storage::{SELECTED_NODE, bytes};
 use objects::views::{PersistentVolume, VolumeMode};
 use objects::{Event, Key, Record, registry};
 use state::View;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use volume_moves::{Duty, Move, Phase};
 use volume_protocol::{Error, FirstPass, Job, TRANSFER_STREAM, Transfer, VolumeUse, Work};
 
 /// An unreadable record gives no worker a job, and is never rewritten. The mover reports it.

@@ -32,12 +32,12 @@ pub(crate) fn check(
     let (claim, old, kind) =
         (Object::of(claim), old.map(Object::of), registry::must(registry::PERSISTENT_VOLUME_CLAIM));
     let mut errors = FieldErrors::default();
-    moves::validate(claim, old, &mut errors);
+    volume_moves::validate(claim, old, &mut errors);
     if !errors.is_empty() {
         return Err(Status::invalid(kind, claim.name(), errors));
     }
-    let Some(request) = moves::Request::of(claim) else { return Ok(Vec::new()) };
-    if old.and_then(moves::Request::of).as_ref() == Some(&request) {
+    let Some(request) = volume_moves::Request::of(claim) else { return Ok(Vec::new()) };
+    if old.and_then(volume_moves::Request::of).as_ref() == Some(&request) {
         return Ok(Vec::new());
     }
     let annotation = request.annotation().0;
@@ -71,7 +71,7 @@ pub(crate) fn tolerate_retirement(pod: &mut Value, view: &View) {
     let is_on_retiring_node = |claim: &Key| {
         let member = view.get(claim).and_then(|claim| Member::of(claim, view));
         let node = member.and_then(|member| view.get(&Key::new(registry::NODE, "", member.node())));
-        node.is_some_and(|node| node.annotation(moves::RETIRING).is_some())
+        node.is_some_and(|node| node.annotation(volume_moves::RETIRING).is_some())
     };
     if objects::storage::claims_of(Pod::of(pod)).iter().any(|used| is_on_retiring_node(&used.claim)) {
         let toleration =

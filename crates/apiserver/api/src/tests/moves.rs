@@ -19,7 +19,9 @@ fn claim_spec(size: &str) -> Value {
 /// The claims `data` and `log` are on node a. Node `old` has a worker of level 5.
 fn with_volumes() -> Cluster {
     let mut cluster = Cluster::new();
-    for (name, capabilities) in [("a", ::moves::CAPABILITY), ("b", ::moves::CAPABILITY), ("old", "volume-jobs")] {
+    for (name, capabilities) in
+        [("a", volume_moves::CAPABILITY), ("b", volume_moves::CAPABILITY), ("old", "volume-jobs")]
+    {
         let metadata = json!({"name": name, "annotations": {"balsa.dev/capabilities": capabilities}});
         cluster.object(&request(Verb::Create, "nodes", "", json!({"metadata": metadata})));
     }
@@ -159,7 +161,7 @@ fn a_claim_template_can_only_grow_and_only_if_its_class_allows_it() {
 fn only_the_pods_of_its_volumes_tolerate_the_cordon_of_a_retiring_node() {
     let mut cluster = with_volumes();
     add_pod(&mut cluster, "before", None);
-    cluster.object(&patch("nodes", "a", json!({"metadata": {"annotations": {::moves::RETIRING: "true"}}})));
+    cluster.object(&patch("nodes", "a", json!({"metadata": {"annotations": {volume_moves::RETIRING: "true"}}})));
     add_pod(&mut cluster, "during", None);
     cluster.object(&request(Verb::Create, "pods", "", pod("other")));
     let tolerates = ["before", "during", "other"].map(|name| {

@@ -1,4 +1,4 @@
-//! The annotations with which a claim asks for another node, and the mark on its volume. The crate `moves` has the rest.
+//! The annotations with which a claim asks for another node, and the mark on its volume. `volume-moves` has the rest.
 
 use crate::views::Object;
 

@@ -295,7 +295,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_FEED, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
-        (moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
+        (volume_moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
         (known::CAPABILITY_IMAGE_CHECKS, runtime.copies),
         (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
         (known::CAPABILITY_FENCING, options.guard.is_some()),

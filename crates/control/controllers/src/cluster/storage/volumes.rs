@@ -53,7 +53,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         return plan;
     }
     // The move owns both of its volumes until it ends.
-    if record.annotation(moves::RECORD).is_some() || volumes::moves::is_moving(record.view()) {
+    if record.annotation(volume_moves::RECORD).is_some() || volumes::moves::is_moving(record.view()) {
         return plan;
     }
     let mut volume = record.value();
