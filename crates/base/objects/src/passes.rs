@@ -1,4 +1,4 @@
-//! Counts the passes that each thread makes over whole objects. The cost gate in `oddity` reads the counts.
+//! Counts the passes that each thread makes over whole objects. The cost gate in `fuzz` reads the counts.
 
 use std::cell::Cell;
 

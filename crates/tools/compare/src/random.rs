@@ -1,7 +1,7 @@
 //! Seeded choices for the generators.
 
+use fuzz::values::pick;
 use objects::Value;
-use oddity::values::pick;
 use stdx::Rng;
 
 pub(crate) trait Choose {

@@ -16,15 +16,15 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
 
 /// Only `cargo xtask soak` runs these. The first draw new seeds, so they can fail on unchanged code. The long tier has no
 /// time for the others.
-const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(oddity) & test(/^growth::all_fields/)) \
+const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(fuzz) & test(/^growth::all_fields/)) \
     | (package(sim) & test(/^planted_faults/)) \
     | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
     ("compose", "tests::generated::more_"),
-    ("oddity", "fuzz::more_"),
-    ("oddity", "growth::all_"),
+    ("fuzz", "fuzz::more_"),
+    ("fuzz", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
     ("sim", "statuses_reach_masters"),
     ("sim", "the_fixed_seeds"),

@@ -77,7 +77,7 @@ pub(super) fn steps(versions: &[Resource], types: &Types, rng: &mut Rng) -> Vec<
     let mut earlier = Earlier { has_versions: versions.len() > 1, ..Earlier::default() };
     let mut steps = vec![earlier.describe(created).into()];
     for _ in 0..6 {
-        let resource = oddity::values::pick(rng, versions);
+        let resource = fuzz::values::pick(rng, versions);
         let mut object = vary(rng.one(&samples), rng);
         normalize(resource, types, &mut object);
         object["apiVersion"] = resource.api_version.clone().into();

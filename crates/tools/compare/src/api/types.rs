@@ -2,8 +2,8 @@
 
 use crate::random::Choose;
 use anyhow::Result;
+use fuzz::values::{self, INTEGERS, QUANTITIES, TIMES};
 use objects::{Map, Value, ValueExt, json};
-use oddity::values::{self, INTEGERS, QUANTITIES, TIMES};
 use reference::client::Client;
 use std::collections::BTreeSet;
 use stdx::Rng;
