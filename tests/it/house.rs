@@ -8,7 +8,7 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 21] = [
+const BRAINS: [&str; 20] = [
     "volume-moves",
     "volume-mover",
     "mesh",
@@ -18,7 +18,6 @@ const BRAINS: [&str; 21] = [
     "gateway",
     "expression",
     "crd",
-    "managed",
     "metering",
     "trust",
     "netplan",

@@ -15,6 +15,7 @@ pub mod discovery;
 pub mod disruption;
 pub mod events;
 mod list;
+mod managed;
 pub mod move_plan;
 pub mod openapi;
 pub mod openapi_v2;

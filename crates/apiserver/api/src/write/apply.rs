@@ -1,8 +1,8 @@
 //! Connects writes to server-side apply and managed fields.
 
 use crate::accept::{SCALE, accept, accept_own};
+use crate::managed::{self, Shape, Writer};
 use crate::{Context, Patch, Request, Verb, conversion};
-use managed::{Shape, Writer};
 use objects::views::{Object, Workload};
 use objects::{Key, Kind, Status, Value, ValueExt, json, record, registry};
 use state::{Op, View};

@@ -4,9 +4,9 @@
 
 use super::expressions::{Compiled, RequestVariables, Scope};
 use super::{Attempt, Operation, has_any, policies, webhooks};
+use crate::managed::{self, Shape};
 use crate::{Stop, conversion};
 use expression::Budget;
-use managed::Shape;
 use objects::kinds::mutating_policy::expression_field;
 use objects::views::{
     FailurePolicy, Mutation, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicySpec,

@@ -2,6 +2,7 @@
 
 use super::{Write, warnings, writes_status};
 use crate::Patch;
+use crate::managed;
 use crate::write::apply;
 use objects::views::Object;
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};

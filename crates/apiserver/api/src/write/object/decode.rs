@@ -2,6 +2,7 @@
 
 use super::{Old, Write, Writer, hooks, warnings};
 use crate::accept::{self, accept, accept_own};
+use crate::managed;
 use crate::read::scale_of;
 use crate::write::apply;
 use crate::{Context, Patch, Request, Verb};

@@ -1,6 +1,7 @@
 //! The stage `prepare`: the fields that only the server writes, the kind's `Strategy`, and the defaults.
 
 use super::{Write, Writer, warnings, writes_status};
+use crate::managed;
 use crate::write::{apply, status};
 use crate::{Context, Request, admission};
 use objects::strategy::restore;

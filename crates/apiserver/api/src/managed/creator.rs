@@ -1,8 +1,8 @@
 //! The fields that the creator of an object manages.
 
-use crate::merge::everything;
-use crate::shape::field_step;
-use crate::{FieldSet, Shape};
+use crate::managed::merge::everything;
+use crate::managed::shape::field_step;
+use crate::managed::{FieldSet, Shape};
 use objects::views::{Object, Pod, Toleration};
 use objects::{Value, ValueExt};
 

@@ -1,7 +1,7 @@
 //! Operations on values that follow a shape: listing fields, comparing, merging and pruning.
 
-use crate::FieldSet;
-use crate::shape::{Part, Shape, field_step};
+use crate::managed::FieldSet;
+use crate::managed::shape::{Part, Shape, field_step};
 use compact_str::CompactString;
 use objects::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -161,7 +161,7 @@ fn a_creator_that_is_recorded_can_hand_its_fields_to_an_apply() {
 fn what_admission_adds_to_a_pod_has_no_manager() {
     let spec = json!({"priority": 0, "serviceAccountName": "default", "hostname": "h"});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
-    let fields = crate::creator::of_stored(crate::Shape::built_in("io.k8s.api.core.v1.Pod"), &pod);
+    let fields = crate::managed::creator::of_stored(crate::managed::Shape::built_in("io.k8s.api.core.v1.Pod"), &pod);
     assert_eq!(fields.to_json()["f:spec"], json!({"f:hostname": {}}));
 }
 
@@ -170,12 +170,12 @@ fn an_applied_empty_list_is_not_pruned() {
     let list = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}});
     let schema =
         crd::Schema::of_resource(&json!({"type": "object", "properties": {"l": list}}), "", &mut Default::default());
-    let writer = crate::Writer {
+    let writer = crate::managed::Writer {
         manager: "a",
         api_version: "v1",
         subresource: "",
         time: "",
-        shape: crate::Shape::Custom(&schema),
+        shape: crate::managed::Shape::Custom(&schema),
         has_status: false,
         creator: None,
     };
