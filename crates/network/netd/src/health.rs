@@ -1,9 +1,9 @@
 //! The `healthCheckNodePort` of each Service: reports to an external load balancer whether this node has endpoints.
 
 use crate::{Error, Task, apply_changes, failed};
-use listeners::bind;
-use listeners::sockets::{self, Offer};
 use netplan::{Changes, HealthCheck};
+use proxy::listeners::sockets::{self, Offer};
+use proxy::listeners::{self, bind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

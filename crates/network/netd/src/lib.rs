@@ -29,12 +29,12 @@ pub use host::{filter_bridges, network_of, networks, source_for};
 pub use proxy::Ports as IngressPorts;
 pub use route_watch::RouteWatch;
 
-use listeners::Task;
 use mesh::config::Masters;
 use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::suspicion::{Findings, Suspects};
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
+use proxy::listeners::Task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;

@@ -4,9 +4,9 @@
 //! with a link's address, without a notification; they can be added again when the link's own route returns.
 
 use futures::{FutureExt, Stream, StreamExt};
-use listeners::Task;
 use netlink_packet_core::NetlinkPayload;
 use netplan::host::ROUTE_PROTOCOL;
+use proxy::listeners::Task;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};

@@ -3,6 +3,7 @@
 use super::pool::Pool;
 use super::small_writes::Joining;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
+use crate::listeners;
 use compact_str::CompactString;
 use edge_config::options::ClientAuth;
 use fairness::Slot;

@@ -2,8 +2,8 @@
 
 use super::send::{self, Preference};
 use super::{Shared, filters};
-use listeners::Task;
-use listeners::sockets;
+use crate::listeners::sockets;
+use crate::listeners::{self, Task};
 use nix::libc::in6_pktinfo;
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,

@@ -5,6 +5,7 @@ use super::call::{Call, Failure, TOO_LARGE};
 use super::connection::Client;
 use super::send::{self, BACKEND_FAILED, Preference, Sent};
 use super::{choice, headers};
+use crate::listeners;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body::Body as _;

@@ -22,6 +22,7 @@ mod forward;
 mod headers;
 mod identity;
 mod limits;
+pub mod listeners;
 mod lookup;
 mod matcher;
 mod passwords;
@@ -37,9 +38,9 @@ mod targets;
 mod tests;
 mod tls;
 
+use crate::listeners::{Task, bind, sockets};
 use compact_str::CompactString;
 use fairness::Slots;
-use listeners::{Task, bind, sockets};
 use netplan::routes::Routes;
 use parking_lot::RwLock;
 use pool::Pool;

@@ -4,6 +4,7 @@ use super::backend_tls::Configs;
 use super::body::Body;
 use super::connection::{HEAD_BYTES_MAX, HEADERS_MAX};
 use super::small_writes::Joining;
+use crate::listeners;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use netplan::routes::{Scheme, Upstream};

@@ -6,6 +6,7 @@ use super::call::Failure;
 use super::connection::{Client, InProgress};
 use super::pool::{Lease, Sender};
 use super::{Shared, resolve};
+use crate::listeners;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;

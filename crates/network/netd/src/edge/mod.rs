@@ -11,13 +11,13 @@ pub use proxy::awaited;
 
 use crate::{dns, health};
 use ipnet::IpNet;
-use listeners::sockets;
 use netplan::routes::Routes;
 use netplan::{Changes, HealthCheck, interned};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use objects::network::StubDomains;
 use proxy::counts::Counts;
+use proxy::listeners::sockets;
 use proxy::{Ports, Proxy};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
