@@ -28,6 +28,7 @@ mod version;
 mod volumes_and_nodes;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use dev_cluster::hollow;
 use master::{backup, recover, rejoin};
 use std::path::PathBuf;
 

@@ -14,6 +14,7 @@ mod cluster;
 mod crash;
 pub mod disk;
 mod down;
+pub mod hollow;
 pub mod host;
 mod images;
 mod leftovers;

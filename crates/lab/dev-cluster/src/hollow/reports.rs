@@ -1,6 +1,6 @@
 //! What a simulated worker says of its node and its pods.
 
-use crate::Args;
+use crate::hollow::Args;
 use objects::views::{Container, Pod, PodPhase};
 use objects::{Timestamp, Value, json};
 use std::net::Ipv4Addr;

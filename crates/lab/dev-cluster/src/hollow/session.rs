@@ -1,6 +1,6 @@
 //! The session of one simulated worker. It keeps no pods: each new session begins with all of them.
 
-use crate::{Fleet, reports};
+use crate::hollow::{Fleet, reports};
 use anyhow::{Context, Result};
 use objects::ValueExt;
 use objects::kinds::node::{CAPABILITIES_OF_LEVEL_6, CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_NETWORK_POLICY};
