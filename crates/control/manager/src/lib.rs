@@ -7,6 +7,7 @@
 //! key sees it.
 
 mod bootstrap;
+pub mod control_plane;
 mod lane;
 mod meter;
 mod moving;

@@ -4,6 +4,7 @@ use crate::{backup, images};
 use authz::Identity;
 use dispatch::addresses;
 use front::Front;
+use manager::control_plane;
 use member::authority::{NAME, NAMESPACE, secret_key};
 use member::files::Bootstrap;
 use objects::{Status as ApiStatus, Value, json, registry};

@@ -4,10 +4,10 @@
 use crate::cluster::Cluster;
 use crate::desk::Desk;
 use crate::network::Host;
-use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Holder, Hub};
 use front::Front;
 use front::workers::NoWorkers;
+use manager::control_plane::{self, ControlPlane, ManagerOptions, Meter};
 use objects::{Key, Timestamp, json, network, registry};
 use raft_node::Node;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
 //! What runs on a master next to consensus. The binary and the simulator share this wiring, so it must not link
 //! RocksDB.
 
+use crate::FactSource;
+pub use crate::{Meter, Options as ManagerOptions};
 use controllers::Facts;
 use dispatch::{Hub, Liveness};
 use front::Front;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use manager::FactSource;
-pub use manager::{Meter, Options as ManagerOptions};
 use objects::{Served, Value, json, network, registry};
 use raft_node::Node;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub struct ControlPlane {
     pub autoscalers: controllers::autoscaler::Memories,
     /// From `silence_of`.
     pub silence: controllers::Silence,
-    pub manager: manager::Options,
+    pub manager: crate::Options,
 }
 
 pub fn silence_of(hub: &Hub) -> controllers::Silence {
@@ -59,8 +59,8 @@ impl ControlPlane {
         let (liveness, meter) = (hub.liveness.clone(), options.meter);
         Tasks {
             control: [
-                manager::run(front.clone(), Arc::new(self), options).boxed(),
-                manager::schedule(front.clone(), meter).boxed(),
+                crate::run(front.clone(), Arc::new(self), options).boxed(),
+                crate::schedule(front.clone(), meter).boxed(),
             ],
             routing: hub.route_changes(front.store).boxed(),
             heartbeats: [
