@@ -8,6 +8,7 @@ mod peers;
 mod reader;
 
 use crate::feed::{self, Feed};
+use crate::volumes;
 use log::Log;
 use objects::{Key, Revision, registry};
 use peers::{Interest, Peers};
@@ -31,7 +32,7 @@ pub(crate) fn kinds(view: &View) -> impl Iterator<Item = objects::KindId> + use<
         .into_iter()
         .chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME, registry::SERVICE_ACCOUNT])
         .chain(gateway::kind_ids(view))
-        .chain(volume_service::snapshot_kind(view))
+        .chain(volumes::snapshot_kind(view))
 }
 
 #[derive(Default)]
@@ -163,7 +164,7 @@ impl Router {
                         if kind.is_custom()
                             || [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind)
                         {
-                            let nodes = versions.flat_map(|record| volume_service::nodes_of(record));
+                            let nodes = versions.flat_map(|record| volumes::nodes_of(record));
                             nodes.for_each(|node| wake_node(&node));
                         }
                         wake_referrers(&event.key);

@@ -3,6 +3,7 @@
 use crate::assigned::{Assigned, Due};
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
+use crate::volumes;
 use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, tunnels};
 use front::Front;
 use front::listen::Caller;
@@ -144,7 +145,7 @@ impl DispatchService {
         let job = prost::Message::decode(job).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let call = {
             let view = self.front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            volume_service::call_to_sender(&view, node, job)
+            volumes::call_to_sender(&view, node, job)
         };
         let call = call.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Workers::open(&*self.hub, &call).await.map_err(|status| Status::unavailable(status.message))
@@ -382,7 +383,7 @@ async fn take_in(
             Some(from_worker::Message::VolumeJobRequest(request)) => {
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
-                    let response = volume_service::respond_about_job(&front, &node, request).await;
+                    let response = volumes::respond_about_job(&front, &node, request).await;
                     let message = to_worker::Message::VolumeJobResponse(response);
                     drop(down.send(Ok(pb::ToWorker { message: Some(message) })).await);
                 });
@@ -390,8 +391,7 @@ async fn take_in(
             Some(from_worker::Message::VolumeCall(call)) => {
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
-                    let response =
-                        to_worker::Message::VolumeResponse(volume_service::respond(&front, &node, call).await);
+                    let response = to_worker::Message::VolumeResponse(volumes::respond(&front, &node, call).await);
                     drop(down.send(Ok(pb::ToWorker { message: Some(response) })).await);
                 });
             }
@@ -419,7 +419,7 @@ async fn send_assignments(
     let mut assigned = Assigned::in_epoch(node, epoch);
     let mut complete = true;
     let authenticator = &front.services.authenticator;
-    let mut volumes = volume_service::Sent::default();
+    let mut volumes = volumes::Sent::default();
     let mut next_feed = tokio::time::Instant::now();
     // A change of the feed wakes every session, and must not cost a lookup of every pod.
     let mut is_only_feed = false;

@@ -1,7 +1,7 @@
 //! The jobs of a move, and what the workers' reports change in its record. The leader decides everything else.
 
-use crate::Changes;
-use crate::jobs::{claim_of, subject};
+use crate::volumes::Changes;
+use crate::volumes::jobs::{claim_of, subject};
 use api::WorkerCall;
 use objects::storage::{SELECTED_NODE, bytes};
 use objects::views::{PersistentVolume, VolumeMode};

@@ -1,6 +1,6 @@
 //! The list of jobs that a session has been sent.
 
-use crate::jobs;
+use crate::volumes::jobs;
 use objects::Revision;
 use protos::dispatch as pb;
 use protos::dispatch::to_worker::Message;

@@ -1,7 +1,7 @@
 //! Gives a job the credentials of its repository, and the right to create it.
 
-use crate::jobs::{claim_of, subject};
-use crate::{Changes, secret};
+use crate::volumes::jobs::{claim_of, subject};
+use crate::volumes::{Changes, secret};
 use objects::views::Lease;
 use objects::volumes::backup;
 use objects::volumes::protocol::Texts;
@@ -46,7 +46,7 @@ fn is_held_by(lease: &Record, job: &Job) -> bool {
 pub(crate) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<bool, Error> {
     let (view, now, namespace) = (changes.view, changes.front.now(), job.subject.namespace.as_str());
     let repository = backup::repository_id(&credentials(view, node, job)?);
-    if crate::jobs::status_of(&subject(view, node, job)?.value())?.has_backup_in(&repository) {
+    if crate::volumes::jobs::status_of(&subject(view, node, job)?.value())?.has_backup_in(&repository) {
         return Err(Error::Rejected(format!(
             "the repository is missing, but this claim has had a backup; correct the Secret or restore the repository, \
              or remove the annotation {} to start a new one",

@@ -1,6 +1,6 @@
 //! The volume jobs that objects ask for, and what their results change.
 
-use crate::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories, transfers};
+use crate::volumes::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories, transfers};
 use objects::storage::{SELECTED_NODE, TASK, Volume, bytes};
 use objects::views::{
     Object, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumeMode, VolumePhase, VolumeSnapshotContent,
