@@ -8,13 +8,12 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 20] = [
+const BRAINS: [&str; 19] = [
     "volume-moves",
     "volume-mover",
     "mesh",
     "edge-config",
     "oci",
-    "volume-steps",
     "gateway",
     "expression",
     "crd",

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use testkit::{assert_empty, eventually};
-use volume_steps::{Operation, Step};
+use volume_moves::steps::{Operation, Step};
 
 const N_DEFAULT: usize = 8;
 /// The claims that have a writer. Each has a repository of the same name.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use testkit::{assert_empty, eventually};
 use volume_moves::Stage;
-use volume_steps::{Operation, Step};
+use volume_moves::steps::{Operation, Step};
 
 const N_DEFAULT: usize = 6;
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];

@@ -6,6 +6,7 @@ mod phases;
 mod record;
 mod request;
 mod status;
+pub mod steps;
 
 pub use phases::{Facts, Next, next};
 pub use record::{Duty, Move, Phase, RECORD};

@@ -9,7 +9,7 @@ use disks::Cancel;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
-use volume_steps::Step;
+use volume_moves::steps::Step;
 
 static DIRECTORY: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::var_os("BALSA_DEV_VOLUME_FAULTS").map(Into::into));

@@ -16,7 +16,7 @@ use plugins::csi::Driver;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tonic::{Code, Status};
-use volume_steps::{Flow, Host, Operation, Step};
+use volume_moves::steps::{self, Flow, Host, Operation, Step};
 
 fn driver(state: &State, name: &str) -> Result<Arc<Driver>, String> {
     state.options.host.drivers.get(name).ok_or_else(|| format!("the CSI driver {name} is not registered on this node"))
@@ -114,7 +114,7 @@ async fn with_faults(step: Step, work: impl Future<Output = Result<(), String>>)
 }
 
 async fn run(mut host: impl Host, operation: Operation) -> Result<(), String> {
-    volume_steps::run(&mut host, operation.steps()).await.map(drop).map_err(|failure| failure.why)
+    steps::run(&mut host, operation.steps()).await.map(drop).map_err(|failure| failure.why)
 }
 
 impl Host for Publishing<'_> {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use volume_steps::Guard;
+use volume_moves::steps::Guard;
 
 /// A killed process that waits for a dead disk or server does not exit. Its job then fails, and keeps its guards.
 const EXIT_MAX: Duration = Duration::from_secs(30);

@@ -12,8 +12,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
+use volume_moves::steps::{Flow, Guard, Host, Step};
 use volume_protocol::Request;
-use volume_steps::{Flow, Guard, Host, Step};
 
 const MEASURE_EVERY: Duration = Duration::from_millis(500);
 const NO_ROOM: &str = "the volume does not fit";

@@ -6,8 +6,8 @@ use anyhow::{Result, bail, ensure};
 use disks::transfer::{Place, Source};
 use std::time::Duration;
 use tokio::time::Instant;
+use volume_moves::steps::{Flow, Host, Step};
 use volume_protocol::{FirstPass, Request, Response, VolumeUse};
-use volume_steps::{Flow, Host, Step};
 
 /// The passes while the pods run end with one that is this short, or not much shorter than the previous one.
 const SHORT_PASS: Duration = Duration::from_secs(2);

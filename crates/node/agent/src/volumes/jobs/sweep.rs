@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use volume_steps::{Flow, Guard, Host, Step};
+use volume_moves::steps::{self, Flow, Guard, Host, Step};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// After this, other jobs start although a killed process has not exited. Its own job still waits for it.
@@ -76,7 +76,7 @@ impl Host for Leftover<'_> {
 pub(super) async fn recover(state: &State, name: &str) -> Result<()> {
     let mut leftover =
         Leftover { state, name, journal: Journal::new(&state.options.dir, name)?, entry: Entry::default() };
-    let recovered = volume_steps::recover(&mut leftover).await;
+    let recovered = steps::recover(&mut leftover).await;
     recovered.map_err(|failure| anyhow::Error::msg(failure.why)).context("cannot clean up after an earlier job")?;
     // Level 4 kept only these files.
     hooks::run_after(state, name).await

@@ -11,8 +11,8 @@ use disks::{Cancel, Store};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use volume_moves::steps::{self, Flow, Operation, Step};
 use volume_protocol::{Error, Job, Outcome, Request, Response, Transfer, Work};
-use volume_steps::{Flow, Operation, Step};
 
 /// The first failure that the masters record is the one that users see, so the worker that has the cause goes first.
 const ECHO_AFTER: Duration = Duration::from_secs(2);
@@ -93,10 +93,10 @@ pub(super) async fn run(
 ) -> Option<Result<Outcome, String>> {
     let (result, mut shared) = if let Work::Send(_) = shared.job.work {
         let mut sending = Sending::new(shared);
-        (volume_steps::run(&mut sending, Operation::Send.steps()).await, sending.end().await)
+        (steps::run(&mut sending, Operation::Send.steps()).await, sending.end().await)
     } else {
         let mut receiving = Receiving::new(shared, journal, progress);
-        (volume_steps::run(&mut receiving, Operation::Receive.steps()).await, receiving.end().await)
+        (steps::run(&mut receiving, Operation::Receive.steps()).await, receiving.end().await)
     };
     let Err(failure) = result else { return Some(Ok(Outcome::default())) };
     let has_peer_failed = shared.link.as_ref().is_some_and(Link::has_peer_failed);

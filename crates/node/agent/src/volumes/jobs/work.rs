@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use volume_moves::steps::{self, Flow, Guard, Host, Operation, Step};
 use volume_protocol::{Error, Job, Outcome, Request, Response, Work};
-use volume_steps::{Flow, Guard, Host, Operation, Step};
 
 /// While a pod still has the volume that is to be released.
 const RELEASE_AGAIN: Duration = Duration::from_millis(200);
@@ -122,7 +122,7 @@ pub(super) async fn run(
         scratch: None,
         copying: None,
     };
-    let result = volume_steps::run(&mut attempt, steps).await;
+    let result = steps::run(&mut attempt, steps).await;
     // If even the undoing has failed, the watchdog must not outlive the lock of the source.
     if let Some(copying) = attempt.copying.take() {
         drop(copying.thaw().await);

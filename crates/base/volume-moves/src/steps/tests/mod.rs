@@ -3,7 +3,7 @@
 mod host;
 mod moves;
 
-use crate::{Operation, Step, recover, run};
+use crate::steps::{Operation, Step, recover, run};
 use host::{Fake, Interruption, Moment, Planted, Point, World};
 use std::task::{Context, Poll, Waker};
 

@@ -1,6 +1,6 @@
 //! Runs a list of steps, and undoes what a failed or interrupted run has left.
 
-use crate::{Guard, Step};
+use crate::steps::{Guard, Step};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {

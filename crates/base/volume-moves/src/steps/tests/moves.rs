@@ -2,11 +2,11 @@
 //!
 //! In the model, `Verify` finds nothing, so the order of the steps alone must keep the data.
 
-use crate::{Flow, Guard, Host, Operation, Step, run};
+use crate::steps::{Flow, Guard, Host, Operation, Step, run};
+use crate::{Duty, Facts, Move, Next, Phase, Request, next};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
-use volume_moves::{Duty, Facts, Move, Next, Phase, Request, next};
 
 const NODES: [&str; 2] = ["source", "target"];
 const SOURCE: usize = 0;

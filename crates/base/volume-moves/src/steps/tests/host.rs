@@ -1,6 +1,6 @@
 //! A model of a node, a pod that writes, and a repository. It reports each broken rule.
 
-use crate::{Flow, Guard, Host, Operation, Step};
+use crate::steps::{Flow, Guard, Host, Operation, Step};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Interruption {
