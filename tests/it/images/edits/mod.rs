@@ -1,4 +1,4 @@
-//! The sequences of the crate `edits`, on real clusters and on Docker Compose.
+//! The sequences of `generators::edits`, on real clusters and on Docker Compose.
 //!
 //! `BALSA_SEED` gives the first seed of a soak, and `BALSA_STEPS` the number of steps of each sequence.
 
@@ -7,7 +7,7 @@ mod on_docker;
 
 use super::run;
 use crate::monitoring::Running;
-use edits::{Project, Sequence, Setting, World};
+use generators::edits::{self, Project, Sequence, Setting, World};
 use on_cluster::OnCluster;
 use on_docker::OnDocker;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, binary};
 use crate::images::{address, page, reconfigure, run};
 use crate::monitoring::Running;
 use crate::workloads::cluster;
-use edits::{Entrance, Outcome, Project, Run, World};
+use generators::edits::{Entrance, Outcome, Project, Run, World};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

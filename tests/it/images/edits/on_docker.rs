@@ -4,7 +4,7 @@ use super::{REGISTRY_PORT, start_registry, within, write_project, write_stock_im
 use crate::images::docker::Engine;
 use crate::images::run;
 use crate::monitoring::Running;
-use edits::{Entrance, Outcome, Project, Run, World};
+use generators::edits::{Entrance, Outcome, Project, Run, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::sites::client;
 use super::traffic::MARKER;
 use crate::network::probe::Client;
-use layouts::Topology;
+use generators::layouts::Topology;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, setsockopt, socket, sockopt};
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -7,7 +7,7 @@ use super::{events, forgotten};
 use crate::network::dns_wire;
 use crate::network::lab::{cluster_ips, items};
 use crate::network::probe::Client;
-use layouts::{BALANCED_PORT, Event, Host, Layout, Link, Network, Topology};
+use generators::layouts::{BALANCED_PORT, Event, Host, Layout, Link, Network, Topology};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;

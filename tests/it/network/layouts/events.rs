@@ -5,7 +5,7 @@ use super::checks::{REQUEST_MAX, all_succeed, api_address, settle};
 use super::sites::Sites;
 use super::traffic::{self, Flow, Held, MARKER, Target, Worker, for_all};
 use crate::network::lab::items;
-use layouts::{Addresses, Event, Families, Host, Layout, Link, Way};
+use generators::layouts::{Addresses, Event, Families, Host, Layout, Link, Way};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::{Read, Write};

@@ -3,7 +3,7 @@
 use super::checks::REQUEST_MAX;
 use super::sites::{Sites, client, output};
 use super::traffic::{Flow, MARKER, Target};
-use layouts::{Addresses, Link};
+use generators::layouts::{Addresses, Link};
 use std::io::{Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;

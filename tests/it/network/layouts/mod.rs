@@ -10,7 +10,7 @@ mod sites;
 mod traffic;
 
 use crate::cluster::wanted;
-use layouts::Layout;
+use generators::layouts::Layout;
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;

@@ -3,7 +3,7 @@
 use crate::cluster::binary;
 use crate::network::lab::{is_ready, items};
 use crate::network::probe::Client;
-use layouts::{API_PORT, Addresses, Event, Families, Host, Topology};
+use generators::layouts::{API_PORT, Addresses, Event, Families, Host, Topology};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;

@@ -5,7 +5,7 @@
 use super::sites::{IMAGE, Sites, client};
 use crate::network::lab::{addresses, cluster_ips, items, object};
 use crate::network::probe::Client;
-use layouts::{BALANCED_PORT, Host};
+use generators::layouts::{BALANCED_PORT, Host};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};

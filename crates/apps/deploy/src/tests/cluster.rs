@@ -1,10 +1,10 @@
-//! A cluster whose controllers and workers act at once. Its containers behave as the program of the crate `edits` does.
+//! A cluster whose controllers and workers act at once. Its containers behave as the program of `generators::edits` does.
 
 use crate::object::{self, has_condition, is_job, kind, name, subject};
 use crate::plan::{Awaited, Step};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use compose::release::VERSION;
-use edits::Entrance;
+use generators::edits::Entrance;
 use inventory::{Inventory, pods};
 use objects::compose::{Condition, FILL_FROM};
 use objects::{FieldErrors, Value, ValueExt, json, registry};

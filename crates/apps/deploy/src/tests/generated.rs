@@ -1,9 +1,9 @@
-//! The sequences of the crate `edits`, on the plan alone.
+//! The sequences of `generators::edits`, on the plan alone.
 
 use super::world::World;
 use crate::object::{self, kind};
 use crate::plan::{Plan, Step};
-use edits::{Sequence, Setting};
+use generators::edits::{Sequence, Setting};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const N_STEPS: usize = 12;

@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::origin::{Origin, Repository};
 use crate::release::{Action, State};
-use edits::{Entrance, Run, World as _};
+use generators::edits::{self, Entrance, Run, World as _};
 use objects::{Value, ValueExt};
 
 const WEB: &str = "web: {build: web, command: [a], expose: [80], environment: {ID: web, VALUE: 0, PORT: 80}}";

@@ -16,7 +16,7 @@ use crate::variables::Assignment;
 use anyhow::{Context, Result, bail, ensure};
 use compose::images::Resolved;
 use compose::{Model, Options};
-use edits::{Entrance, Outcome, Project, Run};
+use generators::edits::{self, Entrance, Outcome, Project, Run};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The shell script that builds a topology from network namespaces. The caller's namespace is the Internet.
 
-use crate::layout::{Link, Site};
-use crate::topology::{API_PORT, BALANCED_PORT, Host, Network, ROUTER, Topology, VISITOR, with_prefix};
+use crate::layouts::layout::{Link, Site};
+use crate::layouts::topology::{API_PORT, BALANCED_PORT, Host, Network, ROUTER, Topology, VISITOR, with_prefix};
 use std::net::{IpAddr, SocketAddr};
 
 /// Above the minimum of IPv6, and below that of a tunnel with the usual MTU.

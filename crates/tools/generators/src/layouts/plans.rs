@@ -1,6 +1,6 @@
 //! Checks what each worker of a layout plans for each address of each other worker, without a cluster.
 
-use crate::{Addresses, Host, Layout, Network, Topology, VISITOR, Way};
+use crate::layouts::{Addresses, Host, Layout, Network, Topology, VISITOR, Way};
 use ipnet::IpNet;
 use mesh::{Phase, PublicKey};
 use netplan::encryption::{Known, Plan, is_site_local};
@@ -22,7 +22,7 @@ struct World {
 
 fn links(topology: &Topology, host: &Host) -> Vec<IpNet> {
     let addresses = topology.families().iter().flat_map(|is_ipv4| topology.interface_addresses(host, *is_ipv4));
-    addresses.map(crate::topology::with_prefix).collect()
+    addresses.map(crate::layouts::topology::with_prefix).collect()
 }
 
 /// A Node as the masters store it, once all have switched.

@@ -2,7 +2,7 @@
 //!
 //! Each site is a bridge behind a router. The routers share another bridge, the Internet, with a visitor.
 
-use crate::layout::{Addresses, Families, Layout, Naming, Roles, Site, Way};
+use crate::layouts::layout::{Addresses, Families, Layout, Naming, Roles, Site, Way};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

@@ -1,7 +1,7 @@
 //! Deploys each edit, and checks the result.
 
-use crate::edit::Editor;
-use crate::project::{Entrance, Fault, Project, Role, STOCK_TAGS};
+use crate::edits::edit::Editor;
+use crate::edits::project::{Entrance, Fault, Project, Role, STOCK_TAGS};
 use std::collections::{BTreeMap, BTreeSet};
 use stdx::Rng;
 

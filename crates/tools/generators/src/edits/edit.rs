@@ -1,7 +1,7 @@
 //! The edits that a user makes to a project.
 
-use crate::project::{Fault, Project, Role, STOCK_TAGS, Service};
-use crate::sequence::Setting;
+use crate::edits::project::{Fault, Project, Role, STOCK_TAGS, Service};
+use crate::edits::sequence::Setting;
 use stdx::Rng;
 
 const NAMES: [&str; 6] = ["admin", "api", "db", "shop", "web", "www"];
