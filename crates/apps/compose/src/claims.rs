@@ -43,7 +43,7 @@ pub(crate) struct Claims {
 }
 
 fn short_digest(text: &str) -> String {
-    Sha256::digest(text).iter().take(3).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..3])
 }
 
 impl Origin {

@@ -50,7 +50,7 @@ impl Key {
 
     pub(crate) fn new(material: &[u8; 32]) -> Key {
         let digest = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, material), b"balsa key id");
-        let id = digest.as_ref()[..Key::ID_BYTES / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(&digest.as_ref()[..Key::ID_BYTES / 2]);
         let (root, salt) = (hkdf::Salt::new(hkdf::HKDF_SHA256, b"balsa").extract(material), random());
         Key { id, own: derive(&root, &salt), root, salt, counter: AtomicU64::new(0), earlier: Mutex::default() }
     }

@@ -65,7 +65,7 @@ impl Blob {
 
 impl From<&str> for Blob {
     fn from(text: &str) -> Blob {
-        let (id, mut known) = (format!("{:x}", Sha256::digest(text)), known());
+        let (id, mut known) = (hex::encode(Sha256::digest(text)), known());
         if let Some(content) = known.by_id.get(&id).and_then(Weak::upgrade) {
             return Blob(content);
         }

@@ -39,20 +39,16 @@ impl Digest {
         hasher.digest()
     }
 
-    pub fn from_hex(hex: &str) -> Result<Digest, Error> {
-        if hex.len() != 64 || !hex.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+    /// The specification allows only lowercase digits.
+    pub fn from_hex(text: &str) -> Result<Digest, Error> {
+        if text.bytes().any(|digit| digit.is_ascii_uppercase()) {
             return Err(Error::Digest);
         }
-        let mut bytes = [0; 32];
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&hex[2 * index..2 * index + 2], 16).map_err(|_| Error::Digest)?;
-        }
-        Ok(Digest(bytes))
+        hex::FromHex::from_hex(text).map(Digest).map_err(|_| Error::Digest)
     }
 
     pub fn hex(&self) -> String {
-        let digits = self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+        hex::encode(self.0)
     }
 }
 

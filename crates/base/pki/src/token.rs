@@ -5,7 +5,6 @@
 use authz::Role;
 use rand::Rng;
 use sha2::{Digest, Sha256};
-use std::fmt::Write;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
@@ -18,22 +17,15 @@ pub struct Token {
 #[error("invalid join token: expected balsa.ROLE.SECRET.CADIGEST, as printed by `balsa token`")]
 pub struct Malformed;
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 pub fn digest(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// 160 bits from the operating system.
 pub fn fresh_secret() -> String {
     let mut bytes = [0_u8; 20];
     rand::rng().fill_bytes(&mut bytes);
-    hex(&bytes)
+    hex::encode(bytes)
 }
 
 impl Token {

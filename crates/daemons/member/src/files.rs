@@ -146,7 +146,7 @@ impl RuntimeNames {
     /// For the data directory at this path, which is taken as it is.
     pub fn of(data_dir: &Path) -> RuntimeNames {
         let digest = Sha256::digest(data_dir.to_string_lossy().as_bytes());
-        let tag: String = digest[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+        let tag = hex::encode(&digest[..6]);
         RuntimeNames { run_dir: Path::new("/run/balsa").join(&tag), cgroup: format!("/balsa/{tag}") }
     }
 }

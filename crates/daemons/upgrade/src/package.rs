@@ -19,7 +19,7 @@ pub(crate) struct File {
 }
 
 pub(crate) fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Finds a file's digest in the output of `sha256sum`.

@@ -79,7 +79,7 @@ impl Topology {
     pub fn of(dir: &Path, mode: Mode, runtime: &str) -> Topology {
         let digest = Sha256::digest(dir.to_string_lossy().as_bytes());
         let slot = u16::from_be_bytes([digest[0], digest[1]]) % n_slots(mode);
-        let tag = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let tag = hex::encode(&digest[..4]);
         let (runtime, ip_family) = (runtime.into(), IpFamily::default());
         Topology { mode, tag, slot, runtime, profile: lan(), ip_family, nat: None, shared_hosts: 0 }
     }

@@ -52,7 +52,7 @@ fn requested(gateway: Gateway, objects: &dyn Objects) -> Result<Option<IpAddr>, 
 impl OwnAddress {
     pub(crate) fn of(gateway: &Record, world: &World) -> OwnAddress {
         let readable: String = gateway.key.name.replace('.', "-").chars().take(NAME_BYTES_MAX).collect();
-        let digest = format!("{:x}", Sha256::digest(gateway.key.name.as_bytes()));
+        let digest = hex::encode(Sha256::digest(gateway.key.name.as_bytes()));
         let service_key =
             Key::new(registry::SERVICE, &gateway.key.namespace, &format!("gateway-{readable}-{digest:.8}"));
         let is_owned =

@@ -76,7 +76,7 @@ impl Items {
 
 /// `PREFIX_` and 96 bits of the digest of `text`.
 pub(crate) fn digest_name(prefix: &str, text: &str) -> String {
-    Sha256::digest(text)[..12].iter().fold(format!("{prefix}_"), |name, byte| name + &format!("{byte:02x}"))
+    format!("{prefix}_{}", hex::encode(&Sha256::digest(text)[..12]))
 }
 
 /// The commands that empty both tables. Adding a table first makes its deletion succeed on a new node.

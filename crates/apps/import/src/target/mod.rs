@@ -27,7 +27,7 @@ pub(crate) fn body(object: &Value) -> Value {
 fn digest(object: &Value) -> String {
     let mut content = body(object);
     Object::edit(&mut content).status().remove();
-    Sha256::digest(content.to_string()).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(content.to_string())[..12])
 }
 
 /// An import changes only what it created, and the default ServiceAccount, which always exists.

@@ -66,7 +66,7 @@ pub fn csi_driver(volume: &Value) -> Option<&str> {
 }
 
 pub fn digest(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 /// The VolumeAttachment of a volume on a node, under the name that Kubernetes gives it.

@@ -414,7 +414,7 @@ fn read_all(source: impl Read) -> Result<Summary> {
         let kind = registry::kind(row.record.key.kind).map_or(other, |kind| kind.plural);
         *by_kind.entry(kind).or_insert(0) += 1;
     }
-    let sha256 = pki::token::hex(&reader.digest().unwrap_or_default());
+    let sha256 = hex::encode(reader.digest().unwrap_or_default());
     let manifest = reader.manifest().clone();
     let layers =
         reader.layers().map(|source| image_registry::archive::read(source, None)).transpose()?.unwrap_or_default();

@@ -43,10 +43,6 @@ fn extended_of(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(all)
 }
 
-fn from_hexadecimal(text: &[u8]) -> Option<Vec<u8>> {
-    text.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
-}
-
 /// Whether a change succeeded. It is no error that a user other than root may not make it.
 pub(super) fn is_permitted(change: io::Result<()>) -> io::Result<bool> {
     match change {
@@ -70,7 +66,7 @@ impl Attributes {
             if let Some(name) = key.strip_prefix(PLAIN) {
                 extended.push((name.to_string(), value.to_vec()));
             } else if let Some(name) = key.strip_prefix(HEXADECIMAL) {
-                extended.push((name.to_string(), from_hexadecimal(value).ok_or(io::ErrorKind::InvalidData)?));
+                extended.push((name.to_string(), hex::decode(value).map_err(|_| io::ErrorKind::InvalidData)?));
             } else if key.starts_with("GNU.sparse.") {
                 return Err(io::Error::other("sparse files in the pax format are not supported; omit --sparse"));
             } else if key.starts_with("SCHILY.acl.") {
@@ -90,8 +86,7 @@ impl Attributes {
     pub(super) fn pax_records(&self) -> Vec<(String, Vec<u8>)> {
         let record = |(name, value): &(String, Vec<u8>)| {
             if value.contains(&b'\n') {
-                let text: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-                return (format!("{HEXADECIMAL}{name}"), text.into_bytes());
+                return (format!("{HEXADECIMAL}{name}"), hex::encode(value).into_bytes());
             }
             (format!("{PLAIN}{name}"), value.clone())
         };

@@ -50,7 +50,7 @@ impl<T> Digesting<T> {
     }
 
     pub fn digest(&self) -> String {
-        format!("{:x}", self.hasher.clone().finalize())
+        hex::encode(self.hasher.clone().finalize())
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn deployments_of(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn short_hash(text: &str) -> String {
-    Sha256::digest(text).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..8])
 }
 
 /// The hash of an object's data. The UID salts that of a Secret, so that a reader of the Deployment cannot guess values.
