@@ -122,14 +122,11 @@ pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
 pub fn decode(bytes: &[u8]) -> Result<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<u16>>())
-    };
-    Ok(match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest)?.into(),
-    })
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if has_errors {
+        bail!("the text is not valid UTF-8 or UTF-16; save the file as UTF-8");
+    }
+    Ok(text.into_owned())
 }
 
 /// The objects of one file.
@@ -228,6 +225,15 @@ mod tests {
         assert_eq!(parsed("{kind: AllowList, mode: 288.0}"), json!([{"kind": "AllowList", "mode": 288}]));
         let utf16: Vec<u8> = "\u{feff}a: \u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(parse(&utf16).unwrap(), [json!({"a": "\u{e9}"})]);
+    }
+
+    #[test]
+    fn text_is_decoded_exactly_or_rejected() {
+        assert_eq!(decode(b"\xfe\xff\0a\0\xe9").unwrap(), "a\u{e9}");
+        // Latin-1, and UTF-16 that ends within a character.
+        for bytes in [&b"caf\xe9"[..], b"\xff\xfea\0b"] {
+            assert!(decode(bytes).unwrap_err().to_string().ends_with("save the file as UTF-8"));
+        }
     }
 
     #[test]
