@@ -67,7 +67,7 @@ pub(crate) async fn deploy(world: &World, objects: &[Value], created: &mut Vec<p
             result => result.map_err(api::failed(&format!("create {name}")))?,
         }
         created.push(key);
-        let words: Vec<String> = name.split(' ').map(dev_cluster::shell_word).collect();
+        let words: Vec<String> = name.split(' ').map(cli_support::text::quote).collect();
         let remedy = format!("{} delete {}", world.kubectl, words.join(" "));
         world.recorder.stands(name, vec![remedy]).map_err(anyhow::Error::msg)?;
     }

@@ -6,9 +6,10 @@ use super::{accidents, bits};
 use anyhow::{Context, Result, bail};
 use chaos::scenario::{LEAKS, STAYS_UP};
 use chaos::{Fault, Planned, Scenario};
+use cli_support::text::quote;
+use dev_cluster::Cluster;
 use dev_cluster::blocks::Block;
 use dev_cluster::disk::{self, Disk};
-use dev_cluster::{Cluster, shell_word};
 use member::exit::Cause;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
@@ -354,7 +355,7 @@ impl Target {
 
 /// The commands that heal one member of a development cluster in `dir`, in their order; its data is in `data`.
 fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
-    let (dir, data) = (shell_word(&dir.to_string_lossy()), shell_word(&data.to_string_lossy()));
+    let (dir, data) = (quote(&dir.to_string_lossy()), quote(&data.to_string_lossy()));
     let dev = |verb: &str| format!("balsa dev {verb} {name} --dir {dir}");
     // It may have ended already.
     let kill = format!("{} || true", dev("kill"));

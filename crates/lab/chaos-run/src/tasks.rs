@@ -4,7 +4,7 @@ use crate::commands;
 use crate::world::World;
 use anyhow::Result;
 use chaos::application::{Event, Task};
-use dev_cluster::shell_word;
+use cli_support::text::quote;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -47,9 +47,9 @@ impl Shell {
 
     /// The same command for a user to paste.
     pub(crate) fn by_hand(&self, text: &str) -> String {
-        let word = |path: &Path| shell_word(&path.to_string_lossy());
+        let word = |path: &Path| quote(&path.to_string_lossy());
         let variables: String = self.environment.iter().map(|(name, path)| format!("{name}={} ", word(path))).collect();
-        format!("(cd {} && {variables}sh -c {})", word(&self.dir), shell_word(text))
+        format!("(cd {} && {variables}sh -c {})", word(&self.dir), quote(text))
     }
 
     /// A run that has begun is completed.

@@ -335,15 +335,6 @@ fn report_start(cluster: &Cluster, name: &str, started: Started) -> Result<()> {
     Ok(())
 }
 
-/// A word as a shell takes it.
-pub fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 fn status(cluster: &Cluster, output: Format) -> Result<()> {
     let access = kubeconfig::read(&cluster.dir.join("kubeconfig"))?;
     let told = connection::cluster_status(&access);
@@ -373,7 +364,7 @@ fn status(cluster: &Cluster, output: Format) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{shell_word, signal_of};
+    use super::signal_of;
     use nix::sys::signal::Signal;
 
     #[test]
@@ -383,19 +374,6 @@ mod tests {
         }
         for text in ["0", "-1", "99", "", "SIG", "HUMBUG"] {
             assert!(signal_of(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn what_is_printed_can_be_pasted() {
-        for (word, want) in [
-            ("/a/.balsa-1", "/a/.balsa-1"),
-            ("/a b/c", "'/a b/c'"),
-            ("it's", r"'it'\''s'"),
-            ("$HOME", "'$HOME'"),
-            ("", "''"),
-        ] {
-            assert_eq!(shell_word(word), want);
         }
     }
 }

@@ -3,9 +3,10 @@
 use super::cluster::{BALANCER, Cluster, Started};
 use super::lock::Lock;
 use super::topology::{IpFamily, MASTERS_MAX, Mode, WORKERS_MAX};
-use super::{disk, network, readiness, shell_word};
+use super::{disk, network, readiness};
 use anyhow::{Context, Result, bail};
 use cli_support::progress::Progress;
+use cli_support::text::quote;
 use cli_support::{connection, kubeconfig};
 use client::Access;
 use member::config::{Join, MasterConfig, Vip, WorkerConfig};
@@ -270,8 +271,8 @@ fn up_again(cluster: &Cluster, dir: &Path, started: Instant) -> Result<()> {
              NetworkPolicy. Their objects are accepted and have no effect. `kubectl port-forward` works."
         );
     }
-    println!("  export KUBECONFIG={}", shell_word(&cluster.dir.join("kubeconfig").to_string_lossy()));
-    println!("  balsa dev status --dir {}", shell_word(&dir.to_string_lossy()));
+    println!("  export KUBECONFIG={}", quote(&cluster.dir.join("kubeconfig").to_string_lossy()));
+    println!("  balsa dev status --dir {}", quote(&dir.to_string_lossy()));
     Ok(())
 }
 
