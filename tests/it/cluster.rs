@@ -1,5 +1,6 @@
 //! A development cluster in a folder of its own, removed when the test ends, however it ends.
 
+use host_os::processes::Process;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -85,14 +86,12 @@ impl Cluster {
     /// The process ids of the workers' own containerds.
     pub(crate) fn containerds(&self) -> Vec<String> {
         let logs = self.dir.display().to_string();
-        let entries = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
         // A containerd writes to the log in its worker's folder.
-        let is_ours = |entry: &std::fs::DirEntry| {
-            let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-            let log = std::fs::read_link(entry.path().join("fd/1")).unwrap_or_default();
-            name.trim() == "containerd" && log.display().to_string().starts_with(&logs)
+        let is_ours = |process: &Process| {
+            let log = std::fs::read_link(process.path("fd/1")).unwrap_or_default();
+            process.read("comm").trim() == "containerd" && log.display().to_string().starts_with(&logs)
         };
-        entries.filter(is_ours).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+        find_processes(is_ours).iter().map(|process| process.id.to_string()).collect()
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Output {
@@ -177,12 +176,8 @@ impl Cluster {
     /// Processes whose command line names this cluster's folder.
     pub(crate) fn processes(&self) -> Vec<String> {
         let own = self.dir.to_string_lossy().into_owned();
-        let entries = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
-        let command = |entry: std::fs::DirEntry| {
-            let bytes = std::fs::read(entry.path().join("cmdline")).ok()?;
-            Some(String::from_utf8_lossy(&bytes).replace('\0', " "))
-        };
-        entries.filter_map(command).filter(|line| line.contains(&own)).collect()
+        let lines = find_processes(|_| true).into_iter().map(Process::command_line);
+        lines.filter(|line| line.contains(&own)).collect()
     }
 
     /// The lines in the members' logs about panics that no test planted.
@@ -233,13 +228,15 @@ impl Drop for Cluster {
 
 /// Ids of the processes whose command line holds all these words.
 pub(crate) fn processes(words: &[&str]) -> Vec<String> {
-    let entries = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
-    let holds = |entry: &std::fs::DirEntry| {
-        let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        let line = String::from_utf8_lossy(&line).replace('\0', " ");
+    let holds = |process: &Process| {
+        let line = process.command_line();
         words.iter().all(|word| line.contains(word))
     };
-    entries.filter(holds).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    find_processes(holds).iter().map(|process| process.id.to_string()).collect()
+}
+
+pub(crate) fn find_processes(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
+    host_os::processes::all().expect("/proc is mounted").into_iter().filter(is_wanted).collect()
 }
 
 /// How long the tests' pods sleep: a number that no other run on this machine has, so that their

@@ -251,11 +251,9 @@ fn sleep() -> String {
 
 /// The process ids of these pods.
 fn sleepers() -> Vec<String> {
-    let own = format!("sleep\0{}\0", sleep());
-    let entries = std::fs::read_dir("/proc").unwrap().flatten();
-    let sleeps =
-        entries.filter(|entry| std::fs::read(entry.path().join("cmdline")).is_ok_and(|line| text(&line) == own));
-    sleeps.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    let own = format!("sleep {} ", sleep());
+    let found = crate::cluster::find_processes(|process| process.command_line() == own);
+    found.iter().map(|process| process.id.to_string()).collect()
 }
 
 /// Pods outlive their worker, but not the test.

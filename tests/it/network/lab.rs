@@ -4,6 +4,8 @@ use super::dns_wire::Upstream;
 use super::fixture;
 use super::probe::Client;
 use crate::cluster::Cluster;
+use crate::cluster::find_processes;
+use host_os::processes::Process;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::IpAddr;
@@ -233,16 +235,12 @@ impl Lab {
     /// A client in the network namespace of a running fixture pod.
     pub(super) fn in_pod(&self, name: &str) -> Client {
         let variable = format!("{PROCESS_MARK}={}", self.mark(name));
-        let is_server = |process: &PathBuf| {
-            let read = |file: &str| std::fs::read(process.join(file)).unwrap_or_default();
-            read("cmdline").ends_with(b"::serve\0")
-                && read("environ").split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
-        };
+        let is_server =
+            |process: &Process| process.command_line().ends_with("::serve ") && process.has_variable(&variable);
         let process = eventually("the server's process", || {
-            let mut processes = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-            processes.find(is_server).ok_or_else(|| format!("pod {name} has no server process"))
+            find_processes(is_server).first().copied().ok_or_else(|| format!("pod {name} has no server process"))
         });
-        Client::new(name, Some(process.join("ns/net")))
+        Client::new(name, Some(process.path("ns/net")))
     }
 
     /// Runs a shell script in the network namespace of a member or of the `switch`, and returns its output.

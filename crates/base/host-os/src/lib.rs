@@ -1,4 +1,6 @@
-//! What several groups of crates need of the operating system: replacing a file, and starting a helper process.
+//! What several groups of crates need of the operating system: replacing a file, starting a helper process, and listing
+//! processes.
 
 pub mod files;
 pub mod helpers;
+pub mod processes;

@@ -299,7 +299,7 @@ fn metrics_port(config: &WorkerConfig) -> Result<Option<agent::MetricsPort>> {
 /// Keeps a directory that was emptied or reverted from starting a pod that already runs. Returns a notice of it.
 fn forget_outdated(config: &WorkerConfig, dir: &DataDir, found: Found) -> Result<Option<(&'static str, String)>> {
     if found != Found::Current {
-        process_runtime(config, dir)?.end_unrecorded();
+        process_runtime(config, dir)?.end_unrecorded().context("listing the processes of this host")?;
     }
     if found != Found::OlderCopy {
         return Ok(None);

@@ -2,6 +2,7 @@
 
 use crate::pod_faults;
 use crate::world::World;
+use host_os::processes::{self, Process};
 use nix::sched::{CloneFlags, setns};
 use objects::views::Pod;
 use runtime::process_id::ProcessId;
@@ -34,15 +35,13 @@ impl Source {
 }
 
 /// The oldest process in the cgroup of each of these pods, which are given as their nodes by UID.
-fn on_this_host(mut nodes: BTreeMap<String, String>) -> Vec<Source> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let source = |pid: u32| {
-        let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+fn on_this_host(mut nodes: BTreeMap<String, String>) -> io::Result<Vec<Source>> {
+    let source = |process: Process| {
+        let groups = process.read("cgroup");
         let uid = nodes.keys().find(|uid| groups.contains(&format!("/pod{uid}/")))?.clone();
-        Some(Source { node: nodes.remove(&uid)?, process: ProcessId::of(pid) })
+        Some(Source { node: nodes.remove(&uid)?, process: ProcessId::of(process.id.unsigned_abs()) })
     };
-    pids.filter_map(source).collect()
+    Ok(processes::all()?.into_iter().filter_map(source).collect())
 }
 
 /// The running pods that match a label selector.
@@ -50,5 +49,6 @@ pub(crate) async fn find(world: &World, selector: &str) -> Result<Vec<Source>, S
     let pods = pod_faults::running(world, selector).await?;
     let nodes = pods.iter().map(Pod::of).map(|pod| (pod.metadata().uid().into(), pod.spec().node_name().into()));
     let nodes = nodes.collect();
-    tokio::task::spawn_blocking(move || on_this_host(nodes)).await.map_err(|error| error.to_string())
+    let found = tokio::task::spawn_blocking(move || on_this_host(nodes)).await.map_err(|error| error.to_string())?;
+    found.map_err(|error| format!("listing the processes of this host: {error}"))
 }

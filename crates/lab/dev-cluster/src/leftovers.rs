@@ -57,14 +57,16 @@ fn belongs(command: &[String], stdout: &Path, dir: &Path) -> bool {
     }
 }
 
-fn members(dir: &Path) -> Vec<ProcessId> {
-    let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = pids.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
-    let ours = |process: &ProcessId| {
-        let stdout = std::fs::read_link(format!("/proc/{}/fd/1", process.pid)).unwrap_or_default();
-        belongs(&process.command(), &stdout, dir)
-    };
-    pids.map(ProcessId::of).filter(ours).collect()
+fn members(dir: &Path) -> Result<Vec<ProcessId>> {
+    let mut members = Vec::new();
+    for listed in host_os::processes::all()? {
+        let process = ProcessId::of(listed.id.unsigned_abs());
+        let stdout = std::fs::read_link(listed.path("fd/1")).unwrap_or_default();
+        if belongs(&process.command(), &stdout, dir) {
+            members.push(process);
+        }
+    }
+    Ok(members)
 }
 
 fn end(process: &ProcessId) -> Result<()> {
@@ -103,7 +105,7 @@ pub(super) fn remove(dir: &Path) -> Result<Vec<String>> {
         1 => told.push(format!("1 {one}")),
         n => told.push(format!("{n} {several}")),
     };
-    let members = members(dir);
+    let members = members(dir)?;
     members.iter().try_for_each(end)?;
     tell(members.len(), "process", "processes");
     tell(remove_runtimes(dir)?, "container runtime", "container runtimes");

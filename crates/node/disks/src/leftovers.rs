@@ -18,12 +18,8 @@ pub struct Scratch {
 
 /// All processes but this one.
 pub(crate) fn processes() -> io::Result<Vec<Pid>> {
-    let mut all = Vec::new();
-    for entry in std::fs::read_dir("/proc")? {
-        all.extend(entry?.file_name().to_str().and_then(|name| name.parse().ok()).map(Pid::from_raw));
-    }
-    all.retain(|pid| *pid != Pid::this());
-    Ok(all)
+    let all = host_os::processes::all()?.into_iter().map(|process| Pid::from_raw(process.id));
+    Ok(all.filter(|pid| *pid != Pid::this()).collect())
 }
 
 fn works_on_scratch(command: &[String], store: &Path) -> bool {

@@ -88,9 +88,9 @@ impl ProcessRuntime {
 
     /// Kills the containers whose records have gone, because the directory was emptied or replaced. They would otherwise
     /// run a second time, with nothing to end them.
-    pub fn end_unrecorded(&self) {
-        let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        for shim in pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(ProcessId::of) {
+    pub fn end_unrecorded(&self) -> std::io::Result<()> {
+        for process in host_os::processes::all()? {
+            let shim = ProcessId::of(process.id.unsigned_abs());
             let [_, verb, dir] = &shim.command()[..] else { continue };
             let is_recorded = || matches!(read_state(dir.as_ref()), Some(ShimState::Running { shim: own, .. }) if own.pid == shim.pid);
             if verb == "process-shim" && Path::new(dir).starts_with(self.dir.join("pods")) && !is_recorded() {
@@ -100,6 +100,7 @@ impl ProcessRuntime {
                 children.iter().for_each(|child| signal_group(child, Signal::SIGKILL));
             }
         }
+        Ok(())
     }
 
     fn sandbox_dir(&self, id: &str) -> PathBuf {

@@ -151,10 +151,8 @@ fn load(to: SocketAddr, stop: &AtomicBool) -> Seen {
 /// Runs `work` in the network namespace of a pod.
 fn in_pod<T: Send>(pod: &Value, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let group = format!("/pod{}/", text(&pod["metadata"]["uid"]));
-    let mut processes = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
-    let is_in_pod =
-        |path: &std::path::PathBuf| std::fs::read_to_string(path.join("cgroup")).is_ok_and(|all| all.contains(&group));
-    let namespace = File::open(processes.find(is_in_pod).context("the client pod has no process")?.join("ns/net"))?;
+    let process = host_os::processes::all()?.into_iter().find(|process| process.read("cgroup").contains(&group));
+    let namespace = File::open(process.context("the client pod has no process")?.path("ns/net"))?;
     let entered = || setns(namespace, CloneFlags::CLONE_NEWNET).map_err(Into::into).and_then(|()| work());
     std::thread::scope(|scope| scope.spawn(entered).join().expect("the client does not panic"))
 }

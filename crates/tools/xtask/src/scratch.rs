@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -64,7 +63,7 @@ impl Scratch {
             })?;
         }
         wait("the processes of killed tests to exit", || {
-            let left = self.processes();
+            let left = self.processes()?;
             for pid in &left {
                 // The process may have exited since it was listed.
                 _ = kill(*pid, Signal::SIGKILL);
@@ -88,17 +87,10 @@ impl Scratch {
     }
 
     /// The processes that tests started.
-    fn processes(&self) -> Vec<Pid> {
-        let variable = [b"TMPDIR=", self.dir.as_os_str().as_bytes()].concat();
-        let mut found = Vec::new();
-        for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let Ok(pid) = entry.file_name().to_string_lossy().parse() else { continue };
-            let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
-            if environment.split(|byte| *byte == 0).any(|one| one == variable) {
-                found.push(Pid::from_raw(pid));
-            }
-        }
-        found
+    fn processes(&self) -> Result<Vec<Pid>> {
+        let variable = format!("TMPDIR={}", self.dir.display());
+        let found = host_os::processes::all()?.into_iter().filter(|process| process.has_variable(&variable));
+        Ok(found.map(|process| Pid::from_raw(process.id)).collect())
     }
 }
 
@@ -130,7 +122,7 @@ mod tests {
         }
         let sleep = |tmpdir: &Path| Command::new("sleep").arg("600").env("TMPDIR", tmpdir).spawn().unwrap();
         let (mut left, mut other) = (sleep(&dir), sleep(&dir.with_file_name("scratch-2")));
-        wait("the process to start", || Ok(scratch.processes().pop())).unwrap();
+        wait("the process to start", || Ok(scratch.processes()?.pop())).unwrap();
 
         scratch.sweep().unwrap();
         assert!(!left.wait().unwrap().success());

@@ -4,6 +4,7 @@ use super::capture::Capture;
 use super::checks::{REQUEST_MAX, all_succeed, api_address, settle};
 use super::sites::Sites;
 use super::traffic::{self, Flow, Held, MARKER, Target, Worker, for_all};
+use crate::cluster::find_processes;
 use crate::network::lab::items;
 use generators::layouts::{Addresses, Event, Families, Host, Layout, Link, Way};
 use nix::sys::signal::{Signal, kill};
@@ -94,10 +95,9 @@ pub(super) fn switch_on(sites: &Sites, workers: &[Worker]) -> Arc<Capture> {
 fn kill_tunnel(host: &Host) {
     let namespace = |path: std::path::PathBuf| std::fs::metadata(path).map(|file| file.ino()).ok();
     let own = namespace(format!("/run/netns/{}", host.name).into());
-    let mut tunnels = traffic::processes(|line| line.starts_with("balsa tunnel ")).into_iter();
-    let process = tunnels.find(|process| namespace(process.join("ns/net")) == own).expect("the host has a tunnel");
-    let pid = process.file_name().and_then(|name| name.to_str()?.parse().ok()).unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    let mut tunnels = find_processes(|process| process.command_line().starts_with("balsa tunnel ")).into_iter();
+    let process = tunnels.find(|process| namespace(process.path("ns/net")) == own).expect("the host has a tunnel");
+    kill(Pid::from_raw(process.id), Signal::SIGKILL).unwrap();
 }
 
 pub(super) fn disturb(sites: &Sites, workers: &[Worker], mut flows: Vec<Flow>) {

@@ -3,6 +3,7 @@
 //! The pods only sleep. The servers and the clients are threads of the test in their network namespaces.
 
 use super::sites::{IMAGE, Sites, client};
+use crate::cluster::find_processes;
 use crate::network::lab::{addresses, cluster_ips, items, object};
 use crate::network::probe::Client;
 use generators::layouts::{BALANCED_PORT, Host};
@@ -138,15 +139,6 @@ fn service(name: &str, pod: &str, ty: &str, port: u16) -> Value {
     object("v1", "Service", name, json!({"spec": spec}))
 }
 
-/// The processes of this PID namespace with such a command line.
-pub(super) fn processes(is_it: impl Fn(&str) -> bool) -> Vec<std::path::PathBuf> {
-    let all = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-    all.filter(|process| {
-        std::fs::read_to_string(process.join("cmdline")).is_ok_and(|line| is_it(&line.replace('\0', " ")))
-    })
-    .collect()
-}
-
 /// Starts two pods on each worker, each with a Service. The Ingress and the load balancer lead to `pod-far`.
 pub(super) fn deploy(sites: &Sites) -> Vec<Worker> {
     const SECONDS: usize = 100_000;
@@ -166,9 +158,10 @@ pub(super) fn deploy(sites: &Sites) -> Vec<Worker> {
     let pods = sites.wait_for_ready("pods", 2 * sites.topology.workers().count());
     let worker = |(i, host): (usize, &Host)| {
         let name = format!("pod-{}", host.name);
-        let process =
-            processes(|line| line == format!("sleep {} ", SECONDS + i)).pop().expect("the pod has its process");
-        let pod = Client::new(&name, Some(process.join("ns/net")));
+        let process = find_processes(|process| process.command_line() == format!("sleep {} ", SECONDS + i))
+            .pop()
+            .expect("the pod has its process");
+        let pod = Client::new(&name, Some(process.path("ns/net")));
         serve(&client(host.name), format!("host-{}", host.name));
         serve(&pod, name.clone());
         Worker { host: *host, pod, pod_ips: addresses(&named(&pods, &name)["status"]["podIPs"]) }

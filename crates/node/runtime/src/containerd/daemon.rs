@@ -369,9 +369,10 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     if let Some(daemon) = ProcessId::read(&state.join("containerd.pid")).filter(ProcessId::is_alive) {
         end(daemon.pid);
     }
-    for pid in processes() {
-        if serves(&ProcessId::of(pid.unsigned_abs()).command(), state) {
-            end(pid);
+    let listed = host_os::processes::all().inspect_err(|error| tracing::warn!(%error, "failed to list the shims"));
+    for process in listed.unwrap_or_default() {
+        if serves(&ProcessId::of(process.id.unsigned_abs()).command(), state) {
+            end(process.id);
         }
     }
     let deadline = std::time::Instant::now() + Duration::from_secs(10);
@@ -419,11 +420,6 @@ fn forget_networks(state: &Path) {
             tracing::warn!(%error, path = %entry.path().display(), "failed to remove a CNI file");
         }
     }
-}
-
-fn processes() -> Vec<i32> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok()).collect()
 }
 
 /// The time limit of a `ctr` command that reads so many bytes: two minutes, and a second for each MiB.

@@ -1,6 +1,7 @@
 //! What the test does to a pod from its node.
 
 use anyhow::Result;
+use host_os::processes::{self, Process};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -31,15 +32,14 @@ impl HostStep {
                 std::fs::create_dir_all(dir)?;
                 Ok(std::fs::write(dir.join(name), format!("{text}\n"))?)
             }
-            HostStep::KillSandbox => kill_sandbox(&format!("{MARKER}={}\0", dir.display())),
+            HostStep::KillSandbox => kill_sandbox(&format!("{MARKER}={}", dir.display())),
         }
     }
 }
 
 /// The sandbox has no marker, and is in the private network namespace of a container that has one.
 fn kill_sandbox(marker: &str) -> Result<()> {
-    let leaders =
-        Vec::from_iter(std::fs::read_dir("/proc")?.flatten().filter_map(|entry| leader(&entry.path(), marker)));
+    let leaders = Vec::from_iter(processes::all()?.into_iter().filter_map(|process| leader(process, marker)));
     let own_network = std::fs::read_link("/proc/self/ns/net")?;
     let Some(container) = leaders.iter().find(|one| one.is_container && one.network != own_network) else {
         return Ok(());
@@ -51,12 +51,12 @@ fn kill_sandbox(marker: &str) -> Result<()> {
 }
 
 /// `None` also for a process that has exited.
-fn leader(dir: &Path, marker: &str) -> Option<Leader> {
-    let pid = Pid::from_raw(dir.file_name()?.to_str()?.parse().ok()?);
-    let status = std::fs::read_to_string(dir.join("status")).ok()?;
-    status
-        .lines()
-        .find(|line| line.starts_with("NSpid:") && line.ends_with("\t1") && line.matches('\t').count() > 1)?;
-    let is_container = String::from_utf8_lossy(&std::fs::read(dir.join("environ")).ok()?).contains(marker);
-    Some(Leader { pid, network: std::fs::read_link(dir.join("ns/net")).ok()?, is_container })
+fn leader(process: Process, marker: &str) -> Option<Leader> {
+    let is_first = |line: &str| line.starts_with("NSpid:") && line.ends_with("\t1") && line.matches('\t').count() > 1;
+    if !process.read("status").lines().any(is_first) {
+        return None;
+    }
+    let is_container = process.has_variable(marker);
+    let network = std::fs::read_link(process.path("ns/net")).ok()?;
+    Some(Leader { pid: Pid::from_raw(process.id), network, is_container })
 }
