@@ -28,10 +28,11 @@ use front::Front;
 use front::protection::{Writer, check_size};
 use oci::Repository;
 use parking_lot::Mutex;
-use state::{Outcome, Refusal, View};
+use state::{Refusal, Txn, View};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use store::{Attempt, Failure, FirstRead};
 use tokio::runtime::Handle;
 
 /// In a master's data directory.
@@ -124,28 +125,39 @@ impl Registry {
         decide: impl Fn(&View) -> Result<Changes, Error>,
     ) -> Result<Changes, Error> {
         let _turn = self.writers.take(&repository.namespace).await;
-        for attempt in 1..=ATTEMPTS_MAX {
-            let view = self.front.store.read().await?;
-            let (txn, changes) = tokio::task::block_in_place(|| {
-                let changes = decide(&view)?;
-                Ok::<_, Error>((records::transaction(&view, repository, &changes, self.front.now())?, changes))
-            })?;
-            if changes.0.is_empty() {
-                return Ok(changes);
-            }
-            check_size(&txn, &view, self.front.services.limits.state_bytes, Writer::User)
-                .map_err(|status| Error::Denied(status.message))?;
-            drop(view);
-            match self.front.store.propose(txn).await? {
-                Outcome::Applied(_) => return Ok(changes),
-                Outcome::Refused(Refusal::NamespaceMissing(name) | Refusal::NamespaceTerminating(name)) => {
-                    return Err(Error::NoNamespace(name.into()));
+        self.transact(FirstRead::Linearizable, |view| {
+            tokio::task::block_in_place(|| {
+                let changes = decide(view)?;
+                if changes.0.is_empty() {
+                    return Ok((Txn::default(), changes));
                 }
-                Outcome::Refused(_) => {}
+                let txn = records::transaction(view, repository, &changes, self.front.now())?;
+                check_size(&txn, view, self.front.services.limits.state_bytes, Writer::User)
+                    .map_err(|status| Error::Denied(status.message))?;
+                Ok((txn, changes))
+            })
+        })
+        .await
+    }
+
+    /// As `Store::transact`, for the records of one namespace. Random pauses separate masters that conflict.
+    async fn transact<T>(
+        &self,
+        first_read: FirstRead,
+        decide: impl Fn(&View) -> Result<(Txn, T), Error>,
+    ) -> Result<T, Error> {
+        let pauses =
+            (1..ATTEMPTS_MAX).map(|attempt| Duration::from_millis(self.front.rng().next_u64() % (5 * attempt)));
+        let attempt = |attempt: Attempt| match attempt.refusal {
+            Some(Refusal::NamespaceMissing(name) | Refusal::NamespaceTerminating(name)) => {
+                Err(Error::NoNamespace(name.into()))
             }
-            let pause_ms = self.front.rng().next_u64() % (5 * attempt);
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        }
-        Err(Error::Busy("changes to the namespace's images"))
+            _ => decide(attempt.view),
+        };
+        self.front.store.transact(first_read, pauses, attempt).await.map_err(|failure| match failure {
+            Failure::Decision(error) => error,
+            Failure::Store(error) => error.into(),
+            Failure::Contended => Error::Busy("changes to the namespace's images"),
+        })
     }
 }

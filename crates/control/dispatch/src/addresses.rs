@@ -6,10 +6,11 @@
 
 use front::Front;
 use ipnet::IpNet;
-use objects::{Key, Status, Value, ValueExt, registry};
-use state::{Op, Outcome, Txn, View};
+use objects::{Key, Record, Status, Timestamp, Value, ValueExt, registry};
+use state::{Op, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use store::{Attempt, Failure, FirstRead};
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = api::admission::NETWORK;
@@ -156,80 +157,90 @@ fn list(map: &mut Value, node: &str, pieces: &[String]) {
     map.object("data").insert(format!("{NODE_PREFIX}{node}"), pieces.join(",").into());
 }
 
+fn has_pieces(node: &Record) -> bool {
+    !node.value().items("spec.podCIDRs").is_empty()
+}
+
+/// Whether new nodes get claims, in place of entries in the ConfigMap.
+fn is_large(view: &View) -> bool {
+    if view.list(registry::SUBNET_CLAIM, "", None).next().is_some() {
+        return true;
+    }
+    view.get(&map_key()).is_some_and(|map| listed(&map.value()).len() >= LISTED_MAX)
+}
+
+/// The pieces that the ConfigMap lists, by node.
+fn listed(map: &Value) -> BTreeMap<String, Vec<String>> {
+    let entries = map.at("data").as_object().into_iter().flatten();
+    let of_node = |(key, value): (&String, &Value)| {
+        Some((key.strip_prefix(NODE_PREFIX)?.to_string(), split(value.as_str().unwrap_or(""))))
+    };
+    entries.filter_map(of_node).collect()
+}
+
+/// The transaction that gives a node its pieces. It is empty if the node has them.
+fn allocation(view: &View, name: &str, now: Timestamp) -> Result<Txn, Status> {
+    let node = view.get(&Key::new(registry::NODE, "", name));
+    if node.is_some_and(|node| has_pieces(node)) {
+        return Ok(Txn::default());
+    }
+    let (Some(node), Some(map)) = (node, view.get(&map_key())) else {
+        let why = format!("the cluster's pod network is not set up yet (ConfigMap {NAMESPACE}/{NAME})");
+        return Err(Status::unavailable(why));
+    };
+    let mut stored = map.value();
+    let mut given = listed(&stored);
+    let setting = objects::network::node_mask_size(stored.at("data").text(objects::network::NODE_CIDR_MASK_SIZE));
+    let bits = setting.unwrap_or(NODE_BITS_V4);
+    let divide = |text: &String| {
+        let claimed = view.list(registry::SUBNET_CLAIM, "", None).map(|claim| claim.key.name.as_str());
+        Some(Network::new(parse(text)?, bits, given.values().flatten().map(String::as_str).chain(claimed)))
+    };
+    let networks: Vec<Network> = cluster_cidrs(view).iter().filter_map(divide).collect();
+    let claimed = if is_large(view) && !given.contains_key(name) { claim(&networks, &given, view, name) } else { None };
+    let mut ops = Vec::new();
+    let pieces = match claimed {
+        Some(pieces) => {
+            ops.extend(pieces.iter().map(|piece| claim_op(piece, node, view, now)));
+            pieces
+        }
+        None => {
+            for claim in view.list(registry::SUBNET_CLAIM, "", None) {
+                given.entry(String::new()).or_default().push(claim.key.name.replace('_', "/"));
+            }
+            let is_in_use = |name: &str| name.is_empty() || view.get(&Key::new(registry::NODE, "", name)).is_some();
+            let pieces = choose(&networks, &given, is_in_use, name).map_err(Status::unavailable)?;
+            list(&mut stored, name, &pieces);
+            pieces
+        }
+    };
+    let mut changed = node.value();
+    changed.set("spec.podCIDR", pieces.first().cloned().unwrap_or_default());
+    changed.set("spec.podCIDRs", Value::from(pieces));
+    ops.extend([api::change(node, changed), api::change(map, stored)].into_iter().flatten());
+    Ok(Txn { ops, checks: vec![state::Check::At(map_key(), map.header.revision)], ..Txn::default() })
+}
+
 /// Gives the node its piece of the pod network, unless it has one.
 pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, name: &str) -> Result<(), Status> {
-    let mut turn = None;
-    let unavailable = |error: store::Error| Status::unavailable(error.to_string());
-    let (node_key, map_key) = (Key::new(registry::NODE, "", name), map_key());
-    let mut view = front.store.view();
-    for _ in 0..RACES_MAX {
-        let node = view.get(&node_key);
-        let mut changed = node.map(|node| node.value()).unwrap_or_default();
-        if !changed.items("spec.podCIDRs").is_empty() {
-            return Ok(());
-        }
-        let (Some(node), Some(map)) = (node, view.get(&map_key)) else {
-            // The cluster is being set up, or this master lags: the truth decides.
-            view = front.store.read().await.map_err(unavailable)?;
-            if view.get(&node_key).is_none() || view.get(&map_key).is_none() {
-                let why = format!("the cluster's pod network is not set up yet (ConfigMap {NAMESPACE}/{NAME})");
-                return Err(Status::unavailable(why));
-            }
-            continue;
-        };
-        let mut stored = map.value();
-        let data = stored.at("data").as_object().cloned().unwrap_or_default();
-        let given = data.iter().filter_map(|(key, value)| {
-            Some((key.strip_prefix(NODE_PREFIX)?.to_string(), split(value.as_str().unwrap_or(""))))
-        });
-        let exists = |name: &str| view.get(&Key::new(registry::NODE, "", name)).is_some();
-        let mut given: BTreeMap<String, Vec<String>> = given.collect();
-        let setting = objects::network::node_mask_size(stored.at("data").text(objects::network::NODE_CIDR_MASK_SIZE));
-        let bits = setting.unwrap_or(NODE_BITS_V4);
-        let divide = |text: &String| {
-            let claimed = view.list(registry::SUBNET_CLAIM, "", None).map(|claim| claim.key.name.as_str());
-            Some(Network::new(parse(text)?, bits, given.values().flatten().map(String::as_str).chain(claimed)))
-        };
-        let networks: Vec<Network> = cluster_cidrs(&view).iter().filter_map(divide).collect();
-        let has_claims = view.list(registry::SUBNET_CLAIM, "", None).next().is_some();
-        let is_large = (has_claims || given.len() >= LISTED_MAX) && !given.contains_key(name);
-        let claimed = is_large.then(|| claim(&networks, &given, &view, name)).flatten();
-        if claimed.is_none() && turn.is_none() {
-            drop(view);
-            turn = Some(allocating.lock().await);
-            view = front.store.view();
-            continue;
-        }
-        let mut ops = Vec::new();
-        let pieces = match claimed {
-            Some(pieces) => {
-                turn = None;
-                ops.extend(pieces.iter().map(|piece| claim_op(piece, node, &view, front.now())));
-                pieces
-            }
-            None => {
-                for claim in view.list(registry::SUBNET_CLAIM, "", None) {
-                    given.entry(String::new()).or_default().push(claim.key.name.replace('_', "/"));
-                }
-                let pieces = choose(&networks, &given, |name| name.is_empty() || exists(name), name)
-                    .map_err(Status::unavailable)?;
-                list(&mut stored, name, &pieces);
-                pieces
-            }
-        };
-        changed.set("spec.podCIDR", pieces.first().cloned().unwrap_or_default());
-        changed.set("spec.podCIDRs", Value::from(pieces));
-        ops.extend([api::change(node, changed), api::change(map, stored)].into_iter().flatten());
-        let checks = vec![state::Check::At(map_key.clone(), map.header.revision)];
-        drop(view);
-        match front.store.propose(Txn { ops, checks, ..Txn::default() }).await.map_err(unavailable)? {
-            Outcome::Applied(_) => return Ok(()),
-            Outcome::Refused(_) => view = front.store.read().await.map_err(unavailable)?,
-        }
+    if front.store.view().get(&Key::new(registry::NODE, "", name)).is_some_and(|node| has_pieces(node)) {
+        return Ok(());
     }
-    Err(Status::unavailable(format!(
-        "cannot allocate a pod subnet to node {name}: too many concurrent changes to the pod network"
-    )))
+    // All changes to the ConfigMap conflict with each other, so this master makes one at a time.
+    let mut turn = None;
+    if !is_large(&front.store.view()) {
+        turn = Some(allocating.lock().await);
+    }
+    // The ConfigMap can have filled up during the wait, and claims need no turn.
+    turn.take_if(|_| is_large(&front.store.view()));
+    let decide = |attempt: Attempt| Ok((allocation(attempt.view, name, front.now())?, ()));
+    front.store.transact(FirstRead::Local, store::at_once(RACES_MAX), decide).await.map_err(|failure| match failure {
+        Failure::Decision(status) => status,
+        Failure::Store(error) => Status::unavailable(error.to_string()),
+        Failure::Contended => Status::unavailable(format!(
+            "cannot allocate a pod subnet to node {name}: too many concurrent changes to the pod network"
+        )),
+    })
 }
 
 #[cfg(test)]

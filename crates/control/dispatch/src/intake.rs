@@ -14,6 +14,7 @@ use objects::views::{Condition, Indexed, Node, NodeStatus, Object, Pod, PodStatu
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, Outcome, Txn, View};
+use store::{Attempt, Failure, FirstRead};
 
 /// A report that loses a race against another write is decided again this often.
 const RACES_MAX: usize = 10;
@@ -41,24 +42,14 @@ pub(crate) async fn update(
     key: &Key,
     decide: impl Fn(&View, &Record) -> Result<Option<Op>, store::Error>,
 ) -> Result<(), store::Error> {
-    let look = |view: View| view.get(key).map_or(Ok(None), |record| decide(&view, record));
-    let mut op = look(front.store.view());
-    let mut fresh = false;
-    for _ in 0..RACES_MAX {
-        match op {
-            Ok(Some(op)) => {
-                if let Outcome::Applied(_) = front.store.propose(Txn { ops: vec![op], ..Txn::default() }).await? {
-                    return Ok(());
-                }
-            }
-            // A master that lags does not know yet what it must not acknowledge as nothing.
-            told if fresh => return told.map(drop),
-            Ok(None) | Err(_) => {}
-        }
-        op = look(front.store.read().await?);
-        fresh = true;
-    }
-    Err(store::Error::Unavailable(format!("too many concurrent changes to {key}")))
+    let attempt = |Attempt { view, .. }: Attempt| {
+        let op = view.get(key).map_or(Ok(None), |record| decide(view, record))?;
+        Ok((Txn { ops: Vec::from_iter(op), ..Txn::default() }, ()))
+    };
+    front.store.transact(FirstRead::Local, store::at_once(RACES_MAX), attempt).await.map_err(|failure| match failure {
+        Failure::Decision(error) | Failure::Store(error) => error,
+        Failure::Contended => store::Error::Unavailable(format!("too many concurrent changes to {key}")),
+    })
 }
 
 /// The Node in a hello, which must be the one that the certificate names.

@@ -6,9 +6,11 @@
 
 mod memory;
 mod published;
+mod transact;
 
 pub use memory::MemoryProposer;
 pub use published::Published;
+pub use transact::{Attempt, Failure, FirstRead, at_once};
 
 use async_trait::async_trait;
 use objects::{KindId, Revision};

@@ -7,11 +7,11 @@ use http::header;
 use http::uri::Authority;
 use objects::images::{AddressScope, PushAddresses};
 use objects::json;
-use state::{Check, Op, Outcome, Txn, View};
+use state::{Check, Op, Txn, View};
+use store::FirstRead;
 
 /// Of one namespace. None is dropped, because running pods can use it.
 const ADDRESSES_MAX: usize = 64;
-const ATTEMPTS_MAX: usize = 5;
 
 impl Registry {
     /// `None` unless this master's certificate has the host name. A client can send any name, such as `docker.io`.
@@ -49,16 +49,15 @@ impl Registry {
     }
 
     pub(super) async fn record_address(&self, call: &Call, namespace: &str) -> Result<(), Error> {
-        let mut view = self.front.store.view();
-        for _ in 0..ATTEMPTS_MAX {
-            let Some(op) = self.address_change(call, namespace, &view) else { return Ok(()) };
-            let checks = vec![Check::NamespaceActive(namespace.into())];
-            let txn = Txn { ops: vec![op], checks, stamp: self.front.now(), ..Txn::default() };
-            if let Outcome::Applied(_) = self.front.store.propose(txn).await? {
-                return Ok(());
-            }
-            view = self.front.store.read().await?;
+        // A recorded address is never removed, so the local state is enough for this.
+        if self.address_change(call, namespace, &self.front.store.view()).is_none() {
+            return Ok(());
         }
-        Err(Error::Busy("changes to the namespace's images"))
+        self.transact(FirstRead::Local, |view| {
+            let ops = Vec::from_iter(self.address_change(call, namespace, view));
+            let checks = vec![Check::NamespaceActive(namespace.into())];
+            Ok((Txn { ops, checks, stamp: self.front.now(), ..Txn::default() }, ()))
+        })
+        .await
     }
 }

@@ -19,8 +19,9 @@ use objects::views::Secret;
 use objects::volumes::protocol::{Call, Texts};
 use objects::{Event, Key, KindId, Record, Value, json, registry};
 use protos::dispatch as pb;
-use state::{Outcome, Txn, View};
+use state::{Txn, View};
 use stdx::contain::{self, Unit};
+use store::{Attempt, Failure, FirstRead};
 use volume_protocol::{Error, Job, Request, Response, json_calls};
 
 /// A call that loses a race against another write is decided again this often.
@@ -61,22 +62,16 @@ impl Changes<'_> {
 
 /// Decides on the current state and commits the changes, until no other write has come between.
 async fn try_transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, Error>) -> Result<T, Error> {
-    for _ in 0..RACES_MAX {
-        let (txn, decided) = {
-            let view = front.store.read().await.map_err(|error| Error::Unavailable(error.to_string()))?;
-            let mut changes = Changes { front, view: &view, txn: Txn::default() };
-            let decided = decide(&mut changes)?;
-            (changes.txn, decided)
-        };
-        if txn.ops.is_empty() {
-            return Ok(decided);
-        }
-        let outcome = front.store.propose(txn).await.map_err(|error| Error::Unavailable(error.to_string()))?;
-        if let Outcome::Applied(_) = outcome {
-            return Ok(decided);
-        }
-    }
-    Err(Error::Unavailable("too many concurrent changes".into()))
+    let attempt = |Attempt { view, .. }: Attempt| {
+        let mut changes = Changes { front, view, txn: Txn::default() };
+        let decided = decide(&mut changes)?;
+        Ok((changes.txn, decided))
+    };
+    let result = front.store.transact(FirstRead::Linearizable, store::at_once(RACES_MAX), attempt).await;
+    result.map_err(|failure| match failure {
+        Failure::Decision(error) => error,
+        Failure::Store(_) | Failure::Contended => Error::Unavailable(failure.to_string()),
+    })
 }
 
 /// The same for a call about a driver, whose errors are all alike to the worker.
