@@ -22,41 +22,40 @@ use crate::*;
 use authz::Identity;
 use expect_test::{Expect, expect};
 use objects::{Key, Status, Timestamp, Value, ValueExt, json, registry};
-use state::{LeaderId, Op, State, Txn, View};
+use state::Op;
 use stdx::Rng;
+use test_cluster::{TestCluster, test_cluster_field};
 
 /// A cluster of one namespace, applied to directly.
 struct Cluster {
-    state: State,
-    rng: Rng,
+    base: TestCluster,
 }
 
-const NOW: Timestamp = Timestamp(1_700_000_000_000);
+test_cluster_field!(Cluster);
+
+const NOW: Timestamp = test_cluster::START;
 
 impl Cluster {
     fn new() -> Cluster {
-        let mut state = State::new();
-        let namespace = json!({"metadata": {"name": "default", "uid": "ns"}});
-        let key = Key::new(registry::NAMESPACE, "", "default");
-        let op = Op::Create { key, object: objects::record::encode(&namespace) };
-        state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
-        Cluster { state, rng: Rng::new(1) }
-    }
-
-    fn view(&self) -> View {
-        View::new(self.state.clone())
+        let mut base = TestCluster::default();
+        base.store(
+            Key::new(registry::NAMESPACE, "", "default"),
+            &json!({"metadata": {"name": "default", "uid": "ns"}}),
+        );
+        Cluster { base }
     }
 
     /// Runs a request to its end, as a shell would.
     fn run(&mut self, request: &Request) -> Result<Reply, Status> {
         loop {
+            let view = self.view();
             let mut context = Context { now: NOW, rng: &mut self.rng };
-            let (step, _) = to_its_end(step(request, &View::new(self.state.clone()), &mut context));
+            let (step, _) = to_its_end(step(request, &view, &mut context));
             match step {
                 Step::Answer(reply) => return Ok(reply),
                 Step::Fail(status) => return Err(status),
                 Step::Propose(txn, pending) => {
-                    let outcome = self.state.apply(LeaderId::default(), &txn).outcome;
+                    let outcome = self.commit(txn);
                     match concluded(request, pending, outcome) {
                         Ok(reply) => return Ok(reply),
                         Err(Some(status)) => return Err(status),
@@ -130,10 +129,10 @@ fn a_retry_whose_object_was_replaced_is_not_shown_the_other_s() {
     };
     cluster.object(&write(Verb::Create, "1", None));
     let first = cluster.object(&write(Verb::Update, "2", Some(7)));
-    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
+    cluster.restart();
     assert_eq!(cluster.object(&write(Verb::Update, "2", Some(7))), first);
     cluster.object(&write(Verb::Update, "3", Some(8)));
-    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
+    cluster.restart();
     let told = cluster.object(&write(Verb::Update, "2", Some(7)));
     assert_eq!((told.text("kind"), told.text("status")), ("Status", "Success"));
     assert_eq!(told.at("metadata.resourceVersion"), first.at("metadata.resourceVersion"));
@@ -159,10 +158,7 @@ fn stored_under_older_rules(field: &str, value: Value) -> Cluster {
     let mut old = cluster.object(&request(Verb::Create, "deployments", "", deployment("web")));
     old.set(&format!("spec.template.spec.{field}"), value);
     old.remove_at("metadata.resourceVersion");
-    let key = Key::new(registry::DEPLOYMENT, "default", "web");
-    let assumed = cluster.view().get(&key).unwrap().header.revision;
-    let op = Op::Update { key, assumed, object: objects::record::encode(&old) };
-    cluster.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
+    cluster.store(Key::new(registry::DEPLOYMENT, "default", "web"), &old);
     cluster
 }
 

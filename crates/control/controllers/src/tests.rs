@@ -22,21 +22,22 @@ mod workloads;
 use super::*;
 use api::Context as ApiContext;
 use objects::{ValueExt, json, registry};
-use state::{LeaderId, Op, State, Txn};
+use state::{Op, Outcome, Txn};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use test_cluster::{TestCluster, test_cluster_field};
 
 type Item = (Controller, Key);
 
 struct Cluster {
-    state: State,
+    base: TestCluster,
     facts: Facts,
     silent_ms: BTreeMap<String, i64>,
-    now: Timestamp,
-    rng: Rng,
     queue: BTreeSet<Item>,
     timers: BTreeMap<Item, Timestamp>,
 }
+
+test_cluster_field!(Cluster);
 
 /// Looks until a cluster that does not settle is given up.
 const LOOKS_MAX: usize = 5_000;
@@ -44,11 +45,9 @@ const LOOKS_MAX: usize = 5_000;
 impl Cluster {
     fn new() -> Cluster {
         let mut cluster = Cluster {
-            state: State::new(),
+            base: TestCluster::default(),
             facts: Facts { ca: "CA".into(), ..Facts::default() },
             silent_ms: BTreeMap::new(),
-            now: Timestamp(1_700_000_000_000),
-            rng: Rng::new(1),
             queue: BTreeSet::new(),
             timers: BTreeMap::new(),
         };
@@ -58,33 +57,29 @@ impl Cluster {
         cluster
     }
 
-    fn view(&self) -> View {
-        View::new(self.state.clone())
-    }
-
     fn apply(&mut self, op: Op) -> bool {
         let view = self.view();
-        let ops = api::with_claims(op, &view, &mut ApiContext { now: self.now, rng: &mut self.rng });
+        let ops = api::with_claims(op, &view, &mut ApiContext { now: self.base.now, rng: &mut self.base.rng });
         self.apply_txn(Txn { ops, ..Txn::default() })
     }
 
     fn apply_txn(&mut self, txn: Txn) -> bool {
-        let txn = Txn { stamp: self.now, ..txn };
-        let applied = self.state.apply(LeaderId::default(), &txn);
+        let outcome = self.commit(txn);
+        self.wake();
+        matches!(outcome, Outcome::Applied(revisions) if !revisions.is_empty())
+    }
+
+    /// Queues the keys that the latest changes concern.
+    fn wake(&mut self) {
         let view = self.view();
-        self.queue.extend(applied.events.iter().flat_map(|event| wakes(event, &view)));
-        !applied.events.is_empty()
+        self.queue.extend(self.base.take_events().iter().flat_map(|event| wakes(event, &view)));
     }
 
     fn create(&mut self, kind: KindId, object: Value) {
         let view = self.view();
-        let mut context = ApiContext { now: self.now, rng: &mut self.rng };
+        let mut context = ApiContext { now: self.base.now, rng: &mut self.base.rng };
         let (op, _) = api::creation(object, registry::must(kind), &view, &mut context).unwrap();
         assert!(self.apply(op));
-    }
-
-    fn get(&self, key: &Key) -> Option<Value> {
-        self.view().get(key).map(|record| record.value())
     }
 
     fn change(&mut self, key: &Key, change: impl FnOnce(&mut Value)) {
@@ -104,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Takes an object away at once, as its worker or the last finalizer would.
+    /// Unlike `TestCluster::remove`, this also releases the addresses and ports of a Service.
     fn remove(&mut self, key: &Key) {
         let assumed = self.view().get(key).unwrap().header.revision;
         self.apply(Op::Delete { key: key.clone(), assumed });
@@ -118,12 +113,13 @@ impl Cluster {
     fn look(&mut self, (controller, key): &Item) -> Plan {
         self.hear();
         let view = self.view();
-        let mut context = Context { view: &view, facts: &self.facts, now: self.now, rng: &mut self.rng };
+        let mut context = Context { view: &view, facts: &self.facts, now: self.base.now, rng: &mut self.base.rng };
         reconcile(*controller, key, &mut context)
     }
 
     /// Looks at what was woken until nothing is left to do.
     fn settle(&mut self) -> &mut Cluster {
+        self.wake();
         for _ in 0..LOOKS_MAX {
             let Some(item) = self.queue.pop_first() else {
                 self.check_settled();
@@ -131,7 +127,7 @@ impl Cluster {
             };
             let plan = self.look(&item);
             match plan.wake_after_ms {
-                Some(ms) => drop(self.timers.insert(item, self.now.plus_ms(ms))),
+                Some(ms) => drop(self.timers.insert(item, self.base.now.plus_ms(ms))),
                 None => drop(self.timers.remove(&item)),
             }
             for action in plan.actions {
@@ -169,7 +165,7 @@ impl Cluster {
         let txn = transaction(
             action,
             &view,
-            &mut ApiContext { now: self.now, rng: &mut self.rng },
+            &mut ApiContext { now: self.base.now, rng: &mut self.base.rng },
             &api::Responses::default(),
         );
         txn.ok().flatten().is_some_and(|txn| self.apply_txn(txn))
@@ -209,10 +205,6 @@ impl Cluster {
     fn poll(&mut self) -> &mut Cluster {
         self.queue.extend(all_keys(&self.view()));
         self.settle()
-    }
-
-    fn keys(&self, kind: KindId) -> Vec<Key> {
-        self.view().list(kind, "", None).map(|record| record.key.clone()).collect()
     }
 
     fn n(&self, kind: KindId) -> usize {

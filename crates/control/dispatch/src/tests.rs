@@ -3,49 +3,31 @@
 use crate::assigned::Assigned;
 use crate::*;
 use objects::{Key, Value, ValueExt, json, registry};
-use state::{LeaderId, Op, Outcome, State, Txn, View};
+use state::Op;
+use test_cluster::{TestCluster, test_cluster_field};
 
-/// The state, and how many objects there have been.
-struct Cluster(State, usize);
-
-impl Default for Cluster {
-    fn default() -> Cluster {
-        Cluster(State::new(), 0)
-    }
+#[derive(Default)]
+struct Cluster {
+    base: TestCluster,
+    n_writes: usize,
 }
 
+test_cluster_field!(Cluster);
+
 impl Cluster {
-    fn view(&self) -> View {
-        View::new(self.0.clone())
-    }
-
-    fn apply(&mut self, ops: Vec<Op>) {
-        let outcome = self.0.apply(LeaderId { term: 1, node: 1 }, &Txn { ops, ..Txn::default() }).outcome;
-        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
-    }
-
     fn op(&mut self, key: Key, mut value: Value) -> Op {
-        let old = self.view().get(&key).map(|old| (old.header.uid.to_string(), old.header.revision));
-        let uid = old.as_ref().map_or_else(|| format!("{}#{}", key.name, self.1), |(uid, _)| uid.clone());
-        self.1 += 1;
+        let old_uid = self.view().get(&key).map(|old| old.header.uid.to_string());
+        let uid = old_uid.unwrap_or_else(|| format!("{}#{}", key.name, self.n_writes));
+        self.n_writes += 1;
         value.set("metadata.namespace", &*key.namespace);
         value.set("metadata.name", &*key.name);
         value.set("metadata.uid", uid);
-        let object = objects::record::encode(&value);
-        match old {
-            Some((_, assumed)) => Op::Update { key, assumed, object },
-            None => Op::Create { key, object },
-        }
+        self.storing(key, &value)
     }
 
     fn put(&mut self, key: Key, value: Value) {
         let op = self.op(key, value);
-        self.apply(vec![op]);
-    }
-
-    fn delete(&mut self, key: Key) {
-        let assumed = self.view().get(&key).unwrap().header.revision;
-        self.apply(vec![Op::Delete { key, assumed }]);
+        self.write([op]);
     }
 
     fn pod(&mut self, name: &str, node: &str) {
@@ -54,11 +36,6 @@ impl Cluster {
 
     fn object(&mut self, kind: objects::KindId, name: &str) {
         self.put(Key::new(kind, "default", name), json!({}));
-    }
-
-    /// What a master has that was sent a snapshot: its history begins there.
-    fn be_sent(&mut self) {
-        self.0 = state::snapshot::decode(&state::snapshot::encode(&self.0), u32::MAX).unwrap();
     }
 }
 
@@ -135,9 +112,9 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
     assert_eq!(parts(&mut assigned, &cluster), [[2, 0, 0, 0], [1, 2, 0, 0]]);
     cluster.put(map("a"), json!({}));
     assert_eq!(parts(&mut assigned, &cluster), [[1, 2, 0, 1]]);
-    cluster.delete(pod("p"));
+    cluster.remove(&pod("p"));
     assert_eq!(parts(&mut assigned, &cluster), [[0, 0, 0, 0]]);
-    cluster.delete(pod("q"));
+    cluster.remove(&pod("q"));
     assert_eq!(parts(&mut assigned, &cluster), [[0, 0, 0, 3]]);
 }
 
@@ -175,7 +152,7 @@ fn a_worker_is_sent_its_pods_when_they_come_and_go() {
     assert_eq!(due(&mut assigned, &cluster), "");
     cluster.pod("c", "w1");
     assert_eq!(due(&mut assigned, &cluster), "+c", "bound now");
-    cluster.delete(pod("a"));
+    cluster.remove(&pod("a"));
     assert_eq!(due(&mut assigned, &cluster), "-a#0");
     cluster.pod("c", "w2");
     assert_eq!(due(&mut assigned, &cluster), "-c#3", "it has gone elsewhere");
@@ -184,11 +161,11 @@ fn a_worker_is_sent_its_pods_when_they_come_and_go() {
     assert_eq!(due(&mut assigned, &cluster), "", "there and away again between two looks");
     cluster.pod("a", "w1");
     assert_eq!(due(&mut assigned, &cluster), "+a");
-    cluster.delete(pod("a"));
+    cluster.remove(&pod("a"));
     cluster.pod("a", "w1");
     assert_eq!(due(&mut assigned, &cluster), "+a, -a#8", "another of the same name");
     let ops = ["d", "e"].map(|name| cluster.op(pod(name), json!({"spec": {"nodeName": "w1"}})));
-    cluster.apply(ops.into());
+    cluster.write(ops);
     assert_eq!(due(&mut assigned, &cluster), "+d, +e", "of one transaction");
 }
 
@@ -277,9 +254,9 @@ fn a_pod_is_sent_again_when_what_it_refers_to_comes_changes_or_goes() {
     }
     ["of-env-from", "of-secret", "projected"].into_iter().for_each(|name| cluster.object(secret, name));
     assert_eq!(due(&mut assigned, &cluster), "+a of-init of-volume of-env of-env-from of-secret projected");
-    cluster.delete(Key::new(map, "default", "of-volume"));
+    cluster.remove(&Key::new(map, "default", "of-volume"));
     assert_eq!(due(&mut assigned, &cluster), "+a of-init of-env of-env-from of-secret projected");
-    cluster.delete(pod("a"));
+    cluster.remove(&pod("a"));
     assert_eq!(due(&mut assigned, &cluster), "-a#0");
     cluster.object(map, "of-init");
     assert_eq!(due(&mut assigned, &cluster), "", "nobody refers to it any more");
@@ -292,12 +269,12 @@ fn a_change_is_found_when_the_history_does_not_reach_back() {
     cluster.pod("b", "w1");
     let mut assigned = Assigned::new("w1");
     assert_eq!(due(&mut assigned, &cluster), "+a, +b");
-    cluster.delete(pod("a"));
+    cluster.remove(&pod("a"));
     cluster.pod("c", "w1");
-    cluster.be_sent();
+    cluster.restart();
     assert_eq!(due(&mut assigned, &cluster), "+c, -a#0");
     cluster.pod("d", "w2");
-    cluster.be_sent();
+    cluster.restart();
     assert_eq!(due(&mut assigned, &cluster), "");
 }
 

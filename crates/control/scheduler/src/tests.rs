@@ -23,15 +23,17 @@ mod volumes;
 
 use super::*;
 use expect_test::Expect;
-use objects::{KindId, Value, ValueExt, json, patch, record, registry};
-use state::{LeaderId, Op, State, Txn, View};
+use objects::{KindId, Value, ValueExt, json, patch, registry};
+use test_cluster::{TestCluster, test_cluster_field};
 
 /// What a fixture describes.
 #[derive(Default)]
 struct World {
-    state: State,
+    base: TestCluster,
     waiting: Value,
 }
+
+test_cluster_field!(World);
 
 /// The words of a line that are not labels, taken by `take`; the others are the object's labels.
 fn read_words<'a>(words: impl Iterator<Item = &'a str>, mut take: impl FnMut(&str, &str) -> bool) -> Value {
@@ -136,7 +138,7 @@ fn pod(words: &[&str], spec: &str, waiting: &Value) -> Value {
 
 impl World {
     fn of(fixture: &str) -> World {
-        let mut world = World { state: State::new(), waiting: json!({}) };
+        let mut world = World { base: TestCluster::default(), waiting: json!({}) };
         world.read("namespace default");
         world.read(fixture);
         world
@@ -170,36 +172,20 @@ impl World {
         }
     }
 
-    fn apply(&mut self, op: Op) {
-        let applied = self.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
-        assert!(matches!(applied.outcome, state::Outcome::Applied(_)), "{:?}", applied.outcome);
-    }
-
     /// Creates an object, or replaces the one of its name.
     fn put(&mut self, kind: KindId, object: Value) {
         let key = Key::new(kind, object.text("metadata.namespace"), object.text("metadata.name"));
-        let before = View::new(self.state.clone()).get(&key).map(|record| record.header.revision);
-        let object = record::encode(&object);
-        self.apply(match before {
-            None => Op::Create { key, object },
-            Some(assumed) => Op::Update { key, assumed, object },
-        });
+        self.store(key, &object);
     }
 
     fn remove_pod(&mut self, name: &str) {
-        let key = Key::new(registry::POD, "default", name);
-        let assumed = self.view().get(&key).unwrap().header.revision;
-        self.apply(Op::Delete { key, assumed });
+        self.remove(&Key::new(registry::POD, "default", name));
     }
 
     fn change_pod(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
-        let mut pod = self.view().get(&Key::new(registry::POD, "default", name)).unwrap().value();
+        let mut pod = self.get(&Key::new(registry::POD, "default", name)).unwrap();
         change(&mut pod);
         self.put(registry::POD, pod);
-    }
-
-    fn view(&self) -> View {
-        View::new(self.state.clone())
     }
 
     fn model(&self) -> Model {

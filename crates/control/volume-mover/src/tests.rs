@@ -5,19 +5,20 @@ use objects::storage::{LOCAL_DRIVER, SELECTED_NODE};
 use objects::views::Object;
 use objects::volumes::moves::{FROM, RESTORE, TO, is_held};
 use objects::volumes::{JOB, SIZED_DRIVER, SIZED_RESOURCE, backup};
-use objects::{Value, json, record};
-use state::{LeaderId, Op, State, Txn};
+use objects::{Value, json};
+use test_cluster::{TestCluster, test_cluster_field};
 use volume_moves::{Duty, KEPT_MS, Stage, Status};
 
 const CLAIM: KindId = registry::PERSISTENT_VOLUME_CLAIM;
 const VOLUME: KindId = registry::PERSISTENT_VOLUME;
 
 struct Cluster {
-    state: State,
+    base: TestCluster,
     mover: Mover,
-    now: Timestamp,
     evicted: Vec<String>,
 }
+
+test_cluster_field!(Cluster);
 
 /// `NAME` in the namespace `n`, or `NAMESPACE/NAME`.
 fn key(kind: KindId, name: &str) -> Key {
@@ -33,8 +34,7 @@ fn volume_name(claim: &str) -> String {
 impl Cluster {
     /// With the nodes a, b and c. Only c has the label `fast`.
     fn new() -> Cluster {
-        let mut cluster =
-            Cluster { state: State::new(), mover: Mover::default(), now: Timestamp(1 << 40), evicted: Vec::new() };
+        let mut cluster = Cluster { base: TestCluster::default(), mover: Mover::default(), evicted: Vec::new() };
         for (name, sized) in [("a", "10Gi"), ("b", "9Gi"), ("c", "3Gi")] {
             let metadata = json!({"annotations": {"balsa.dev/capabilities": volume_moves::CAPABILITY}, "labels": {"fast": (name == "c").to_string()}});
             let status = json!({
@@ -47,14 +47,6 @@ impl Cluster {
         cluster
     }
 
-    fn view(&self) -> View {
-        View::new(self.state.clone())
-    }
-
-    fn apply(&mut self, op: Op) {
-        self.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
-    }
-
     /// Creates the object, or merges `change` into it.
     fn put(&mut self, kind: KindId, name: &str, change: Value) {
         let (key, view) = (key(kind, name), self.view());
@@ -62,18 +54,13 @@ impl Cluster {
         let mut object = view.get(&key).map_or(new, |stored| stored.value());
         objects::patch::merge_patch(&mut object, &change).unwrap();
         match view.get(&key) {
-            Some(stored) => api::change(stored, object).into_iter().for_each(|op| self.apply(op)),
-            None => self.apply(Op::Create { key, object: record::encode(&object) }),
+            Some(stored) => self.write(api::change(stored, object)),
+            None => self.store(key, &object),
         }
     }
 
-    fn remove(&mut self, kind: KindId, name: &str) {
-        let assumed = self.view().get(&key(kind, name)).unwrap().header.revision;
-        self.apply(Op::Delete { key: key(kind, name), assumed });
-    }
-
-    fn get(&self, kind: KindId, name: &str) -> Value {
-        self.view().get(&key(kind, name)).unwrap().value()
+    fn object(&self, kind: KindId, name: &str) -> Value {
+        self.get(&key(kind, name)).unwrap()
     }
 
     fn claim(&mut self, name: &str, driver: &str, node: &str) {
@@ -115,15 +102,17 @@ impl Cluster {
         for _ in 0..50 {
             let before = self.view().revision();
             self.now = self.now.plus_ms(1);
-            let round = self.mover.round(&self.view(), self.now);
+            let round = self.mover.round(&self.base.view(), self.base.now);
             for action in round.actions.into_iter().filter(|action| action.kind() != registry::EVENT) {
                 let context = &mut api::Context { now: self.now, rng: &mut stdx::Rng::new(self.now.0.unsigned_abs()) };
                 let txn = controllers::transaction(action, &self.view(), context, &api::Responses::default()).unwrap();
-                txn.inspect(|txn| drop(self.state.apply(LeaderId::default(), txn)));
+                if let Some(txn) = txn {
+                    self.commit(txn);
+                }
             }
             for Eviction { pod, .. } in round.evictions {
                 self.evicted.push(pod.key.name.to_string());
-                self.remove(registry::POD, &pod.key.name);
+                self.remove(&key(registry::POD, &pod.key.name));
             }
             if self.view().revision() == before {
                 return self;
@@ -163,13 +152,13 @@ impl Cluster {
     }
 
     fn status(&self, claim: &str) -> Status {
-        Status::of(Object::of(&self.get(CLAIM, claim)))
+        Status::of(Object::of(&self.object(CLAIM, claim)))
             .unwrap_or(Status { message: "none".into(), ..Status::default() })
     }
 
     /// The node of a claim's volume, and whether it is held.
     fn place(&self, claim: &str) -> (String, bool) {
-        let volume = self.get(VOLUME, &volume_name(claim));
+        let volume = self.object(VOLUME, &volume_name(claim));
         (Object::of(&volume).annotation(SELECTED_NODE).unwrap().into(), is_held(Object::of(&volume)))
     }
 
@@ -233,12 +222,12 @@ fn a_volume_has_one_old_copy_and_only_while_it_exists() {
     cluster.claim("data", SIZED_DRIVER, "a");
     cluster.annotate("data", FROM, Some("a")).complete();
     assert_eq!(
-        (cluster.place("data").0, volume_moves::Request::of(Object::of(&cluster.get(CLAIM, "data")))),
+        (cluster.place("data").0, volume_moves::Request::of(Object::of(&cluster.object(CLAIM, "data")))),
         ("b".into(), None)
     );
     assert_eq!(cluster.annotate("data", FROM, Some("a")).copies().len(), 1, "a request that is met starts nothing");
     assert_eq!(cluster.annotate("data", TO, Some("c")).complete().discarded(), ["a"]);
-    cluster.remove(VOLUME, "pvc-data");
+    cluster.remove(&key(VOLUME, "pvc-data"));
     assert_eq!(cluster.settle().discarded(), ["a", "b"]);
 }
 
@@ -263,7 +252,7 @@ fn a_move_that_ends_early_releases_the_source_and_discards_the_new_copy() {
             Stage::Cancelled,
         ),
         (|cluster| cluster.put(registry::NODE, "b", json!({"metadata": {"annotations": null}})), Stage::Failed),
-        (|cluster| cluster.finish(&[Duty::Send, Duty::Receive]).remove(registry::NODE, "b"), Stage::Failed),
+        (|cluster| cluster.finish(&[Duty::Send, Duty::Receive]).remove(&key(registry::NODE, "b")), Stage::Failed),
     ];
     for (end, stage) in ends {
         let mut cluster = with_database();
@@ -355,12 +344,8 @@ fn namespaces_take_turns_and_slow_moves_hold_no_node_for_long() {
         Vec::from_iter(claims.into_iter().filter(is_running)).join(" ")
     };
     assert_eq!(running(&cluster), "x/1 y/1");
-    let mut cancelled = Cluster {
-        state: cluster.state.clone(),
-        mover: std::mem::take(&mut cluster.mover),
-        evicted: Vec::new(),
-        ..cluster
-    };
+    let mut cancelled =
+        Cluster { base: cluster.base.clone(), mover: std::mem::take(&mut cluster.mover), evicted: Vec::new() };
     assert_eq!(running(cancelled.annotate("y/1", TO, None)), "x/1 z/1");
     cluster.now = cluster.now.plus_ms(600_000);
     assert_eq!(running(cluster.settle()), "x/1 y/1 z/1");
@@ -383,7 +368,9 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
     let [(copy, _)] = &cluster.annotate("data", RESTORE, Some("a")).copies()[..] else {
         panic!("only one claim has a backup")
     };
-    assert!(Object::of(&cluster.get(VOLUME, copy)).annotation(objects::volumes::SOURCE).unwrap().contains("0123abcd"));
+    assert!(
+        Object::of(&cluster.object(VOLUME, copy)).annotation(objects::volumes::SOURCE).unwrap().contains("0123abcd")
+    );
     cluster.put(VOLUME, copy, json!({"metadata": {"labels": null}}));
     cluster.settle().finish(&[Duty::Adopt]);
     assert_eq!(

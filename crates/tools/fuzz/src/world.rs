@@ -6,10 +6,11 @@ use crate::mutate::{mutate, schema};
 use crate::values::{self, INTEGERS, KEYS, NAMES, pick};
 use api::{Body, Request, Step, Verb};
 use controllers::{Facts, Silence};
-use objects::{Key, KindId, Record, Served, Timestamp, Value, ValueExt, json, registry};
-use state::{LeaderId, State, Txn, View};
+use objects::{Key, KindId, Record, Served, Value, ValueExt, json, registry};
+use state::{Txn, View};
 use std::sync::{Arc, LazyLock};
 use stdx::Rng;
+use test_cluster::{TestCluster, test_cluster_field};
 
 const N_OBJECTS: usize = 24;
 const N_MUTATIONS: usize = 14;
@@ -50,19 +51,15 @@ pub(crate) static SEEDS: LazyLock<Vec<(Served, Value)>> = LazyLock::new(|| {
 });
 
 pub(crate) struct World {
-    state: State,
-    pub(crate) rng: Rng,
-    pub(crate) now: Timestamp,
+    base: TestCluster,
 }
 
-impl World {
-    pub(crate) fn view(&self) -> View {
-        View::new(self.state.clone())
-    }
+test_cluster_field!(World);
 
+impl World {
     pub(crate) fn apply(&mut self, txn: Txn) {
-        let applied = self.state.apply(LeaderId::default(), &Txn { stamp: self.now, ..txn });
-        for event in &applied.events {
+        self.commit(txn);
+        for event in &self.take_events() {
             attempt(|| format!("wakes of {}", event.key), || controllers::wakes(event, &self.view()));
         }
     }
@@ -153,8 +150,8 @@ impl World {
 
     fn any_record(&mut self) -> Arc<Record> {
         let records: Vec<&Arc<Record>> =
-            self.state.records_after(None).filter(|record| record.key.kind != registry::EVENT).collect();
-        (*pick(&mut self.rng, &records)).clone()
+            self.base.state.records_after(None).filter(|record| record.key.kind != registry::EVENT).collect();
+        (*pick(&mut self.base.rng, &records)).clone()
     }
 
     /// Changes the spec or the status of an existing object, or deletes it.
@@ -240,7 +237,8 @@ pub(crate) fn show(view: &View, key: &Key) -> String {
 }
 
 pub(crate) fn run(seed: u64) {
-    let mut world = World { state: State::new(), rng: Rng::new(seed), now: Timestamp(1_700_000_000_000) };
+    let mut world = World { base: TestCluster::default() };
+    world.rng = Rng::new(seed);
     for name in ["default", "kube-system"] {
         world.create(registry::NAMESPACE, json!({"metadata": {"name": name}}));
     }

@@ -23,7 +23,7 @@ fn the_creator_is_hidden_survives_a_snapshot_and_is_named_until_another_client_w
     assert_eq!(created, read);
     assert!(!read.to_string().contains("maker"));
     cluster.object(&by("maker/2.0", Verb::Patch, Some(Patch::Merge), "2"));
-    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
+    cluster.restart();
     assert!(conflict(&mut cluster).contains("conflict with \"maker\""));
     cluster.object(&by("editor", Verb::Patch, Some(Patch::Merge), "3"));
     assert!(conflict(&mut cluster).contains("conflict with \"before-first-apply\""));

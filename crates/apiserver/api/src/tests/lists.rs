@@ -11,9 +11,9 @@ fn with_pods(n_pods: usize) -> Cluster {
         let pod = json!({"metadata": {"name": name, "labels": labels}, "spec": {"nodeName": node}});
         Op::Create { key: Key::new(registry::POD, namespace, &name), object: objects::record::encode(&pod) }
     };
-    let ops = (0..n_pods).map(|i| pod("default", i)).chain([pod("a", 0), pod("z", 0)]).collect();
+    let ops = (0..n_pods).map(|i| pod("default", i)).chain([pod("a", 0), pod("z", 0)]);
     let mut cluster = Cluster::new();
-    cluster.state.apply(LeaderId::default(), &Txn { ops, ..Txn::default() });
+    cluster.write(ops);
     cluster
 }
 
@@ -83,7 +83,7 @@ fn what_changes_between_steps_is_not_in_the_list() {
     let begun = step(&list, &before, &mut Context { now: NOW, rng: &mut cluster.rng });
     let key = Key::new(registry::POD, "default", "p0599");
     let delete = Op::Delete { assumed: before.get(&key).unwrap().header.revision, key };
-    cluster.state.apply(LeaderId::default(), &Txn { ops: vec![delete], ..Txn::default() });
+    cluster.write([delete]);
     let (Step::Answer(Reply::List(whole)), 3) = to_its_end(begun) else { panic!("a list of three steps") };
     assert_eq!((whole.items.len(), whole.revision), (600, before.revision()));
     assert_eq!(page(&mut cluster, &list).0.items.len(), 599);

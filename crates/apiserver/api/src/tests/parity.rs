@@ -71,7 +71,7 @@ fn a_rule_of_a_type_spares_stored_objects_and_their_pods() {
         crate::reviewed_creation(its_pod, registry::must(registry::POD), &view, context, &Responses::default()).is_ok()
     );
     let (op, _) = crate::creation(stored, registry::must(registry::DEPLOYMENT), &view, context).unwrap();
-    cluster.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
+    cluster.write([op]);
 
     let change =
         |names| merge("deployments", "", json!({"spec": {"template": {"spec": {"securityContext": sysctls(names)}}}}));

@@ -189,7 +189,7 @@ fn an_annotation_cannot_make_a_controller_do_what_its_writer_may_not() {
         let rule = json!({"apiGroups": ["", "apps"], "resources": resources, "verbs": ["create", "patch"]});
         let role = json!({"metadata": {"name": "writer"}, "rules": [rule]});
         cluster.object(&request(Verb::Update, "roles", "writer", role));
-        Cluster { state: cluster.state.clone(), rng: Rng::new(2) }
+        Cluster { base: cluster.base.clone() }
     };
     let plain = ["pods", "deployments"];
     for (plural, annotation, value, needed) in [

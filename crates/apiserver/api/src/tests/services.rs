@@ -86,7 +86,7 @@ fn two_writes_that_draw_the_same_address_get_different_ones() {
     let mut context = Context { now: NOW, rng: &mut Rng::new(1) };
     let Step::Propose(txn, pending) = step(&late, &cluster.view(), &mut context) else { panic!("a create proposes") };
     let first = cluster.object(&service("first", json!({})));
-    let outcome = cluster.state.apply(LeaderId::default(), &txn).outcome;
+    let outcome = cluster.commit(txn);
     assert!(matches!(concluded(&late, pending, outcome), Err(None)), "the write is retried");
     assert_ne!(cluster.object(&late).at("spec.clusterIP"), first.at("spec.clusterIP"));
     assert_eq!(cluster.claims().len(), 2);

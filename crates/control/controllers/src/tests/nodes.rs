@@ -419,8 +419,7 @@ fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
     let kind = crd::kind_named(&cluster.view(), "example.com/v1", "Database").unwrap();
     let metadata = json!({"namespace": "default", "name": "db", "uid": "db-uid"});
     let database = json!({"apiVersion": "example.com/v1", "kind": "Database", "metadata": metadata});
-    let op = state::Op::Create { key: Key::new(kind.id, "default", "db"), object: objects::record::encode(&database) };
-    cluster.state.apply(state::LeaderId::default(), &state::Txn { ops: vec![op], ..state::Txn::default() });
+    cluster.store(Key::new(kind.id, "default", "db"), &database);
 
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
     let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));

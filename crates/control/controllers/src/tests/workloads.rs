@@ -108,7 +108,8 @@ fn terminating_pods_are_counted_in_the_status_of_a_deployment() {
     assert_eq!(cluster.run_pods().settle().field(&deployment, "status.terminatingReplicas"), 0);
     cluster.patch(&deployment, json!({"spec": {"replicas": 0}}));
     assert_eq!(cluster.field(&deployment, "status.terminatingReplicas"), 1);
-    cluster.remove(&cluster.keys(registry::POD)[0]);
+    let pod = cluster.keys(registry::POD).remove(0);
+    cluster.remove(&pod);
     assert_eq!(cluster.settle().field(&deployment, "status.terminatingReplicas"), 0);
 }
 

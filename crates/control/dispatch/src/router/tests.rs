@@ -3,10 +3,10 @@
 use super::*;
 use futures::FutureExt;
 use objects::{KindId, Value, ValueExt, json};
-use state::{LeaderId, Op, State, Txn};
+use test_cluster::TestCluster;
 
 struct Master {
-    state: State,
+    cluster: TestCluster,
     router: Router,
     wakes: [Arc<Wake>; 2],
 }
@@ -18,31 +18,35 @@ fn session(n: usize) -> SessionId {
 impl Master {
     /// Sessions of the nodes `n0` and `n1`, which have received their first snapshot.
     fn new() -> Master {
-        let (state, mut router) = (State::new(), Router::default());
+        let mut router = Router::default();
         let wakes = [0, 1].map(|n| router.add(session(n), Some(Default::default())));
-        let mut master = Master { state, router, wakes };
+        let mut master = Master { cluster: TestCluster::default(), router, wakes };
         master.create(registry::CONFIG_MAP, "first", json!({}));
         assert!([0, 1].into_iter().all(|n| master.take(n).unwrap().complete));
         master
     }
 
-    /// Applies one operation, and returns which sessions it woke.
-    fn apply(&mut self, op: Op) -> [bool; 2] {
-        assert_eq!(self.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() }).events.len(), 1);
-        self.router.advance(&View::new(self.state.clone()));
+    /// Stores an object, and returns which sessions that woke.
+    fn store(&mut self, key: Key, object: &Value) -> [bool; 2] {
+        self.cluster.store(key, object);
+        self.advance()
+    }
+
+    fn advance(&mut self) -> [bool; 2] {
+        self.router.advance(&self.cluster.view());
         let is_set = |notify: &Notify| notify.notified().now_or_never().is_some();
         self.wakes.each_ref().map(|wake| is_set(&wake.own) | is_set(&wake.feed))
     }
 
     fn take(&mut self, n: usize) -> Option<pb::Feed> {
         self.router.pods_changed(&session(n));
-        self.router.take_feed(&session(n), 0, &View::new(self.state.clone()))
+        self.router.take_feed(&session(n), 0, &self.cluster.view())
     }
 
     fn create_pod(&mut self, name: &str, app: &str, node: &str) -> [bool; 2] {
         let metadata = json!({"namespace": "shop", "name": name, "uid": name, "labels": {"app": app}});
         let pod = json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}]}});
-        self.apply(Op::Create { key: Key::new(registry::POD, "shop", name), object: objects::record::encode(&pod) })
+        self.store(Key::new(registry::POD, "shop", name), &pod)
     }
 
     /// All parts of the first message to a new session.
@@ -53,13 +57,12 @@ impl Master {
 
     fn create(&mut self, kind: KindId, name: &str, mut object: Value) -> [bool; 2] {
         object.set("metadata", json!({"namespace": "shop", "name": name, "uid": name}));
-        self.apply(Op::Create { key: Key::new(kind, "shop", name), object: objects::record::encode(&object) })
+        self.store(Key::new(kind, "shop", name), &object)
     }
 
     fn delete(&mut self, kind: KindId, name: &str) {
-        let key = Key::new(kind, "shop", name);
-        let assumed = View::new(self.state.clone()).get(&key).unwrap().header.revision;
-        self.apply(Op::Delete { key, assumed });
+        self.cluster.remove(&Key::new(kind, "shop", name));
+        self.advance();
     }
 
     /// The keys that `n0` is sent next, with `-` before those that are removed.
@@ -129,10 +132,7 @@ fn a_change_of_a_namespace_changes_the_peers() {
     master.create(registry::NETWORK_POLICY, "db", json!({"spec": {"podSelector": {}, "ingress": [{"from": from}]}}));
     assert_eq!(master.sent(), ["networkpolicy/shop/db"]);
     let namespace = json!({"metadata": {"name": "shop", "uid": "shop", "labels": {"team": "a"}}});
-    master.apply(Op::Create {
-        key: Key::new(registry::NAMESPACE, "", "shop"),
-        object: objects::record::encode(&namespace),
-    });
+    master.store(Key::new(registry::NAMESPACE, "", "shop"), &namespace);
     assert_eq!(master.sent(), ["namespace/shop", "pod/shop/db-1"]);
 }
 
@@ -172,7 +172,7 @@ fn a_node_is_settled_once_it_has_applied_the_last_change_of_the_feed() {
     master.create(registry::SERVICE, "web", json!({}));
     let feed = master.take(0).unwrap();
     master.create(registry::CONFIG_MAP, "later", json!({}));
-    let revision = View::new(master.state.clone()).revision();
+    let revision = master.cluster.view().revision();
     assert_eq!(master.router.settled(revision).count(), 0);
     master.router.set_applied(&session(0), Revision(feed.revision));
     assert_eq!(Vec::from_iter(master.router.settled(revision)), ["n0"]);

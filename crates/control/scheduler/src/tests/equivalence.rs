@@ -122,7 +122,7 @@ fn both_schedulers_find_the_same_nodes_and_scores() {
             match (rng.below(12), world.view().get(&gone)) {
                 (0, _) => world.read(&node(rng)),
                 (1, _) => world.read(&format!("namespace {namespace} team={}", rng.below(2))),
-                (2 | 3, Some(record)) => world.apply(state::Op::Delete { key: gone, assumed: record.header.revision }),
+                (2 | 3, Some(_)) => world.remove(&gone),
                 (4, Some(record)) if gone.kind == registry::POD => {
                     let mut leaving = record.value();
                     leaving.set("metadata.deletionTimestamp", "2026-01-01T00:00:00Z");

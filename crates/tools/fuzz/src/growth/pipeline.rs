@@ -6,13 +6,14 @@ use api::{Body, Request, Step, Verb};
 use controllers::{Controller, Facts};
 use netplan::{Dirty, Local, LocalPod, Planner};
 use objects::views::Pod;
-use objects::{Key, KindId, Served, Status, Timestamp, Value, ValueExt, json, registry};
+use objects::{Key, KindId, Served, Status, Value, ValueExt, json, registry};
 use prost::Message;
 use scheduler::{Decision, Model};
-use state::{LeaderId, State, Txn, View};
+use state::Txn;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use stdx::Rng;
+use test_cluster::{TestCluster, test_cluster_field};
 
 /// The last two count the memory that stays in use, and the others all that is allocated.
 pub(super) const STAGES: [&str; 9] = [
@@ -43,17 +44,18 @@ pub(super) struct Cost {
 
 #[derive(Clone)]
 struct Cluster {
-    state: State,
-    now: Timestamp,
+    base: TestCluster,
     woken: BTreeSet<(Controller, Key)>,
 }
+
+test_cluster_field!(Cluster);
 
 pub(super) fn create(kind: KindId, object: Value) -> Request {
     World::request(Served::stored(registry::must(kind)), Verb::Create, "", object)
 }
 
 static BASE: LazyLock<Cluster> = LazyLock::new(|| {
-    let mut cluster = Cluster { state: State::new(), now: Timestamp(1_700_000_000_000), woken: BTreeSet::new() };
+    let mut cluster = Cluster { base: TestCluster::default(), woken: BTreeSet::new() };
     let network = json!({"metadata": {"name": objects::network::NAME}, "data": {"podCIDRs": "10.1.0.0/16"}});
     let capabilities = "feed,pod-features-2,volumes,tokens,network,network-policy,ingress,routes-2,shared-objects";
     let node = json!({
@@ -85,7 +87,7 @@ static BASE: LazyLock<Cluster> = LazyLock::new(|| {
         requests.push(create(registry::DEFINITION, definition));
     }
     requests.iter().for_each(|request| cluster.send(request).unwrap());
-    cluster.woken.extend(controllers::all_keys(&cluster.view()));
+    cluster.woken.extend(controllers::all_keys(&cluster.base.view()));
     cluster.reconcile();
     cluster.woken.clear();
     cluster
@@ -97,12 +99,9 @@ pub(super) fn create_gateway_object(plural: &str, object: Value) -> Request {
 }
 
 impl Cluster {
-    fn view(&self) -> View {
-        View::new(self.state.clone())
-    }
-
     fn apply(&mut self, txn: Txn) {
-        let events = self.state.apply(LeaderId::default(), &Txn { stamp: self.now, ..txn }).events;
+        self.commit(txn);
+        let events = self.take_events();
         let view = self.view();
         self.woken.extend(events.iter().flat_map(|event| controllers::wakes(event, &view)));
     }

@@ -2,13 +2,14 @@
 
 use crate::chronicle::{Chronicle, Item, Sitting};
 use crate::workers::{DEDICATED, ZONE};
-use objects::{Key, KindId, Timestamp, Value, ValueExt, json, record, registry};
+use objects::{Key, KindId, Timestamp, Value, ValueExt, json, registry};
 use runtime::{ContainerInfo, ContainerState, SandboxInfo};
-use state::{LeaderId, Op, State, Txn, View};
+use state::{Op, View};
+use test_cluster::TestCluster;
 
 pub(super) struct Fixture {
     pub(super) chronicle: Chronicle,
-    state: State,
+    cluster: TestCluster,
     /// When the last event was applied, and how much later the next one is.
     now_ms: u64,
     step_ms: u64,
@@ -19,29 +20,24 @@ const STEP_MS: u64 = 10_000;
 
 impl Default for Fixture {
     fn default() -> Fixture {
-        Fixture { chronicle: Chronicle::default(), state: State::new(), now_ms: 0, step_ms: STEP_MS }
+        Fixture { chronicle: Chronicle::default(), cluster: TestCluster::default(), now_ms: 0, step_ms: STEP_MS }
     }
 }
 
 impl Fixture {
-    /// Applies one txn, ten seconds after the one before unless it was to be sooner.
-    fn apply(&mut self, ops: Vec<Op>) {
+    /// Adds the last transaction to the chronicle, ten seconds after the preceding one unless `soon` was called.
+    fn recorded(mut self) -> Fixture {
         self.now_ms += std::mem::replace(&mut self.step_ms, STEP_MS);
-        let applied = self.state.apply(LeaderId::default(), &Txn { ops, ..Txn::default() });
-        for event in applied.events {
-            let revision = event.revision.0;
-            self.chronicle.events.insert(revision, (self.now_ms, event));
+        for event in self.cluster.take_events() {
+            self.chronicle.events.insert(event.revision.0, (self.now_ms, event));
         }
+        self
     }
 
     fn op(&self, kind: KindId, object: &Value) -> Op {
         let namespace = if kind == registry::NODE { "" } else { "default" };
         let key = Key::new(kind, namespace, object.text("metadata.name"));
-        let object = record::encode(object);
-        match self.view().get(&key) {
-            Some(record) => Op::Update { key, assumed: record.header.revision, object },
-            None => Op::Create { key, object },
-        }
+        self.cluster.storing(key, object)
     }
 
     /// The next event follows so soon.
@@ -52,27 +48,25 @@ impl Fixture {
 
     /// All objects as they are now.
     pub(super) fn view(&self) -> View {
-        View::new(self.state.clone())
+        self.cluster.view()
     }
 
     /// Two pods in one txn.
     pub(super) fn pair(mut self, first: Value, second: Value) -> Fixture {
         let ops = vec![self.op(registry::POD, &first), self.op(registry::POD, &second)];
-        self.apply(ops);
-        self
+        self.cluster.write(ops);
+        self.recorded()
     }
 
     pub(super) fn put(mut self, kind: KindId, object: Value) -> Fixture {
         let op = self.op(kind, &object);
-        self.apply(vec![op]);
-        self
+        self.cluster.write([op]);
+        self.recorded()
     }
 
     pub(super) fn delete(mut self, kind: KindId, name: &str) -> Fixture {
-        let key = Key::new(kind, "default", name);
-        let assumed = self.view().get(&key).expect("it is there").header.revision;
-        self.apply(vec![Op::Delete { key, assumed }]);
-        self
+        self.cluster.remove(&Key::new(kind, "default", name));
+        self.recorded()
     }
 
     /// A node with room for so much CPU, in thousandths.
