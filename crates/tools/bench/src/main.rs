@@ -1,10 +1,11 @@
-//! `balsa-bench`: Balsa's consensus core under load, beside etcd or alone. `cargo xtask bench` runs it.
+//! `balsa-bench`: every benchmark. `cargo xtask bench` builds it, installs the peers, and runs it.
 
 mod api;
 mod balsa;
 mod body;
 mod churn;
 mod controllers;
+mod dev_cluster;
 mod etcd;
 mod fleet;
 mod guards;
@@ -113,6 +114,14 @@ pub(crate) struct At {
 // xtask names `--balsa` and `--dir` first; what its user names counts.
 #[derive(Parser)]
 #[command(name = "cargo xtask bench", disable_help_subcommand = true, args_override_self = true)]
+enum Command {
+    #[command(flatten)]
+    Load(Bench),
+    #[command(flatten)]
+    DevCluster(dev_cluster::Bench),
+}
+
+#[derive(clap::Subcommand)]
 enum Bench {
     #[command(after_help = "Examples:
   cargo xtask bench store --quick
@@ -177,7 +186,10 @@ pub(crate) fn names(cell: &str, i: usize, n: usize) -> Vec<String> {
 }
 
 fn main() -> Result<()> {
-    let bench = Bench::parse();
+    let bench = match Command::parse() {
+        Command::Load(bench) => bench,
+        Command::DevCluster(bench) => return dev_cluster::run(&bench),
+    };
     if matches!(&bench, Bench::Steady(options) if options.has_slow_link()) {
         slow_link::own_network()?;
     }
@@ -224,4 +236,20 @@ pub(crate) fn show(at: &At, text: impl FnOnce() -> String, json: impl FnOnce() -
         Output::Json => println!("{}", serde_json::to_string_pretty(&json())?),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_are_checked_before_anything_runs() {
+        let is_valid = |line: &str| Command::try_parse_from(format!("bench {line} --balsa b").split(' ')).is_ok();
+        assert!(is_valid("check --renew --etcd /usr/bin/etcd"));
+        assert!(is_valid("network --kubernetes k --only dns"));
+        assert!(is_valid("kills 10 --balsa a"));
+        for line in ["check --quick", "check --no-etcd --etcd x", "kills 0", "network --kubernetes k --only x"] {
+            assert!(!is_valid(line), "{line}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! What tests of several crates share: saying that they are skipped, so that a skip is never silent.
 
+pub mod dev;
 mod driver;
 mod eventually;
 pub mod faults;

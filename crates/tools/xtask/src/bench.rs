@@ -1,59 +1,75 @@
-//! `cargo xtask bench store`, `scale`, `churn` and `steady`: what `balsa-bench` measures.
+//! `cargo xtask bench`: builds `balsa-bench`, which has the benchmarks, and installs the peers that one needs.
 
 use crate::setup::{self, Purpose};
-use crate::{binary, build, root};
+use crate::{HELP, binary, build, root, target_dir};
 use anyhow::{Context, Result, bail};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// `balsa-bench` of the release binary, with its data on the disk that this clone lies on.
-pub(crate) fn command(what: &str) -> Command {
-    let mut command = Command::new(crate::target_dir().join("release/balsa-bench"));
-    command.arg(what).arg("--balsa").arg(binary()).arg("--dir").arg(root().join("target"));
-    command
-}
+/// These start their servers themselves, with the data on the disk of this clone.
+const IN_TARGET_DIRECTORY: [&str; 9] =
+    ["store", "scale", "churn", "steady", "hollow", "controllers", "api", "scheduler", "pods"];
 
-/// What measures Balsa alone: `scale`, `churn` and `steady`.
-pub(crate) fn alone(what: &str, flags: &[&str]) -> Result<()> {
+pub(crate) fn run(name: &str, flags: &[&str]) -> Result<()> {
+    let name = if name == "--check" { "check" } else { name };
+    let purpose = match name {
+        "store" | "scale" | "churn" | "steady" | "hollow" | "controllers" | "api" | "scheduler" => Purpose::Build,
+        "check" | "crash" | "failover" | "idle" | "kills" | "pods" => Purpose::Run,
+        "images" | "move" | "storage" => Purpose::Test,
+        "network" => Purpose::BenchNetwork,
+        _ => bail!("bench {name} is not known\n\n{HELP}"),
+    };
+    let mut command = Command::new(target_dir().join("release/balsa-bench"));
+    command.arg(name).arg("--balsa").arg(binary());
+    if IN_TARGET_DIRECTORY.contains(&name) {
+        command.arg("--dir").arg(root().join("target"));
+    }
+    let mut flags = flags.to_vec();
     if !flags.iter().any(|flag| ["-h", "--help"].contains(flag)) {
-        build(&setup::prepare(Purpose::Build)?)?;
+        let setup = setup::prepare(purpose)?;
+        build(&setup)?;
+        add_peers(name, &mut flags, &mut command)?;
+        // This benchmark builds and runs cluster tests.
+        if name == "kills" {
+            setup.link_libraries(&mut command);
+        }
     }
-    Err(command(what).args(flags).exec()).context("running balsa-bench; `cargo xtask build` makes it")
+    // It replaces this process, so that it receives Ctrl-C and sets the exit status.
+    Err(command.args(flags).exec()).context("running balsa-bench; `cargo xtask build` makes it")
 }
 
-/// Hands over to `balsa-bench`, with the distribution's etcd beside Balsa when it can be had.
-pub(crate) fn store(flags: &[&str]) -> Result<()> {
-    let asks = flags.iter().any(|flag| ["-h", "--help"].contains(flag));
-    if !asks {
-        build(&setup::prepare(Purpose::Build)?)?;
-    }
-    let mut command = command("store");
-    let alone = flags.contains(&"--no-etcd");
-    if !asks && !alone {
-        match setup::etcd()? {
+/// Installs the peers of a benchmark, and passes their paths. It removes the flags that only this function reads.
+fn add_peers(name: &str, flags: &mut Vec<&str>, command: &mut Command) -> Result<()> {
+    let names_etcd = flags.iter().any(|flag| flag.starts_with("--etcd"));
+    match name {
+        "store" if flags.contains(&"--no-etcd") => flags.retain(|flag| *flag != "--no-etcd"),
+        "store" => match setup::etcd()? {
             Some(etcd) => drop(command.arg("--etcd").arg(etcd)),
-            None if flags.iter().any(|flag| flag.starts_with("--etcd")) => {}
+            None if names_etcd => {}
             None => bail!(
-                "no etcd server is installed and none could be. Install etcd-server, as root: apt-get install etcd-server; \
-                 or name a server with --etcd PATH; --no-etcd measures Balsa alone and judges no target"
+                "etcd is not installed; run `apt-get install etcd-server` as root, or pass --etcd PATH. \
+                 --no-etcd measures only Balsa, and checks no target"
             ),
+        },
+        "check" if !names_etcd && !flags.contains(&"--no-etcd") => {
+            if let Some(etcd) = setup::installed_etcd() {
+                command.arg("--etcd").arg(etcd);
+            }
         }
-    }
-    command.args(flags.iter().filter(|flag| **flag != "--no-etcd"));
-    // In this process's place, so that Ctrl-C and the exit code are the bench's.
-    Err(command.exec()).context("running balsa-bench; `cargo xtask build` makes it")
-}
-
-/// Hands over to `balsa-bench`, with conda-forge's Kubernetes as the peer unless `--no-kubernetes` is given.
-pub(crate) fn beside_kubernetes(what: &str, flags: &[&str]) -> Result<()> {
-    let mut command = command(what);
-    if !flags.iter().any(|flag| ["-h", "--help"].contains(flag)) {
-        build(&setup::prepare(if what == "pods" { Purpose::Run } else { Purpose::Build })?)?;
-        if !flags.contains(&"--no-kubernetes") {
+        "controllers" | "api" | "scheduler" | "pods" if flags.contains(&"--no-kubernetes") => {
+            flags.retain(|flag| *flag != "--no-kubernetes");
+        }
+        "controllers" | "api" | "scheduler" | "pods" => {
             let etcd = crate::etcd::for_kubernetes().context("pass --no-kubernetes to measure only Balsa")?;
-            let programs = crate::compare::kubernetes()?;
-            command.arg("--etcd").arg(etcd).arg("--kubernetes").arg(programs);
+            command.arg("--etcd").arg(etcd).arg("--kubernetes").arg(crate::compare::kubernetes()?);
         }
+        "network" => {
+            let programs =
+                setup::conda_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
+            command.arg("--kubernetes").arg(programs);
+        }
+        "images" => setup::prepare_programs(&[("docker-registry", "docker-registry")])?,
+        _ => {}
     }
-    Err(command.args(flags.iter().filter(|flag| **flag != "--no-kubernetes")).exec()).context("running balsa-bench")
+    Ok(())
 }

@@ -1,9 +1,9 @@
 //! Keeps Cargo's target directory usable: undamaged after an interrupted build, bounded in size, and with room to build.
 
-use crate::dev::output;
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
+use testkit::dev::output;
 
 const GIB: u64 = 1 << 30;
 /// The size of a complete test build, with its incremental cache and clippy's files.

@@ -1,6 +1,5 @@
 //! Cross-compiles the binary for arm64 with Debian's toolchain.
 
-use crate::dev::{output, wait};
 use crate::package::Target;
 use crate::setup;
 use crate::{step, target_dir};
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use testkit::dev::{output, wait};
 
 const TRIPLE: &str = "aarch64-unknown-linux-gnu";
 const SYSROOT: &str = "/usr/aarch64-linux-gnu";
@@ -34,7 +34,7 @@ pub(crate) fn build(architecture: &str) -> Result<Target> {
         debian: architecture.into(),
         emulator: &["qemu-aarch64", "-L", SYSROOT],
     };
-    let dir = setup::new_temp_dir("arm64")?;
+    let dir = testkit::dev::new_temp_dir("arm64")?;
     let checked = check_master(&target, &dir).context("running the arm64 master under qemu-user");
     checked.and(std::fs::remove_dir_all(&dir).map_err(Into::into))?;
     eprintln!("== the arm64 master served a write under qemu-user");

@@ -1,6 +1,5 @@
 //! `cargo xtask demo`: runs a two-tier application, then rolls it, kills the leader and crashes a host under load.
 
-use crate::dev::{Dev, http, wait};
 use crate::setup::{self, Purpose};
 use crate::{binary, build_binaries, build_test_binaries, root, target_dir};
 use anyhow::{Context, Result, bail};
@@ -9,6 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use testkit::dev::{Dev, http, wait};
 
 const DIR: &str = ".balsa";
 const MANIFEST: &str = "cluster-configs/examples/visits.yaml";
@@ -239,7 +239,7 @@ mod tests {
             return;
         }
         let run = |dev: &Dev| (dev.topology()?["runtime"] == "containerd").then(|| application(dev)).transpose();
-        let Some(all) = Dev::temporary("demo", run).unwrap() else {
+        let Some(all) = Dev::temporary(&binary(), "demo", run).unwrap() else {
             return testkit::skip(NAME, "needs root and containerd");
         };
         for requests in all {

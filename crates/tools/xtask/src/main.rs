@@ -3,33 +3,22 @@
 
 #![expect(clippy::disallowed_methods, reason = "it removes its own directories, and `runtime` would slow its build")]
 
-mod baseline;
 mod bench;
 mod build_cache;
-mod check;
 mod compare;
-mod crash;
 mod cross;
 mod demo;
-mod dev;
 mod etcd;
-mod failover;
 mod fields;
 #[cfg(test)]
 mod guide;
-mod idle;
-mod images;
 mod jemalloc;
-mod kills;
 mod lint;
-mod moves;
-mod network;
 mod older_versions;
 mod package;
 mod rocksdb;
 mod scratch;
 mod setup;
-mod storage;
 mod test;
 mod tiers;
 mod vm;
@@ -39,6 +28,7 @@ use setup::Purpose;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
+use testkit::dev::root;
 
 const HELP: &str = "\
 cargo xtask demo [--release]
@@ -164,23 +154,9 @@ fn main() -> Result<()> {
         ["api-fields", checkouts] => fields::run(checkouts),
         ["demo"] => demo::run(false),
         ["demo", "--release"] => demo::run(true),
-        ["bench", "--check", flags @ ..] => check::bench(flags),
-        ["bench", "crash", flags @ ..] => crash::bench(flags),
-        ["bench", "idle"] => idle::bench(),
-        ["bench", "network", flags @ ..] => network::bench(flags),
-        ["bench", "images"] => images::bench(),
-        ["bench", "storage"] => storage::bench(),
-        ["bench", "move"] => moves::bench(),
-        ["bench", "kills"] => kills::bench("30"),
-        ["bench", "kills", n] => kills::bench(n),
-        ["bench", "failover", flags @ ..] => failover::bench(flags),
-        ["bench", what @ ("controllers" | "api" | "scheduler" | "pods"), flags @ ..] => {
-            bench::beside_kubernetes(what, flags)
-        }
+        ["bench", name, flags @ ..] => bench::run(name, flags),
         ["fuzz"] => test::fuzz("600"),
         ["fuzz", seconds] => test::fuzz(seconds),
-        ["bench", "store", flags @ ..] => bench::store(flags),
-        ["bench", what @ ("scale" | "churn" | "steady" | "hollow"), flags @ ..] => bench::alone(what, flags),
         ["package"] => package::run(None),
         ["package", "--arch", architecture] => package::run(Some(architecture)),
         ["build"] => build(&setup::prepare(Purpose::Build)?),
@@ -190,10 +166,6 @@ fn main() -> Result<()> {
         }
         other => bail!("{} is not known\n\n{HELP}", other.join(" ")),
     }
-}
-
-pub(crate) fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().expect("this file lies in the workspace")
 }
 
 pub(crate) fn target_dir() -> PathBuf {

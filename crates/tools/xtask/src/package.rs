@@ -1,12 +1,12 @@
 //! `cargo xtask package`: a tarball, and a .deb with the same files and the profiles for ufw.
 
-use crate::dev::output;
 use crate::setup::{self, Purpose};
 use crate::{cargo, root, step, target_dir};
 use anyhow::{Context, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use testkit::dev::output;
 
 const UFW_PROFILES: &str = "etc/ufw/applications.d/balsa";
 const COMPLETIONS: [(&str, &str); 3] = [

@@ -3,7 +3,6 @@
 //! A test that is killed does not run its destructors. Its clusters are found by their directories, and its other
 //! processes by the TMPDIR that they inherited.
 
-use crate::dev::{output, wait};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
@@ -11,6 +10,7 @@ use std::fs::File;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use testkit::dev::{output, wait};
 
 /// The deepest cluster is `TMPDIR/test/run`, from a test that passes its own TMPDIR to `balsa chaos`.
 const CLUSTER_DEPTH_MAX: usize = 2;

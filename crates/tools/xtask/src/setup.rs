@@ -3,7 +3,6 @@
 use crate::{jemalloc, rocksdb, step};
 use anyhow::{Context, Result, bail};
 use std::ffi::OsString;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -60,16 +59,6 @@ pub(crate) fn prepare_programs(tools: &[(&str, &str)]) -> Result<()> {
     }
     step("package lists", "seconds", Command::new("apt-get").args(["update", "-qq"]))?;
     step("packages", "a minute", &mut installing(&names))
-}
-
-/// A new folder for what is there for a while: what lies in it is run as root, so it must be nobody else's.
-pub(crate) fn new_temp_dir(what: &str) -> Result<PathBuf> {
-    // On a disk: /tmp may be memory, where a sync costs nothing.
-    let on_disk = || Some(PathBuf::from("/var/tmp")).filter(|dir| dir.exists());
-    let parent = std::env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(std::env::temp_dir);
-    let dir = parent.join(format!("balsa-{what}-{}", std::process::id()));
-    std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    Ok(dir)
 }
 
 fn is_root() -> bool {

@@ -2,11 +2,11 @@
 
 use super::hosts::Host;
 use super::{blocks, on_hosts, runs_on};
-use crate::dev::{output, wait};
 use crate::{binary, package, root, setup};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
 use std::time::Instant;
+use testkit::dev::{output, wait};
 
 const HOSTS: [(&str, &str); 3] = [("host-1", "10.0.0.1"), ("host-2", "10.0.0.2"), ("host-3", "10.0.0.3")];
 const PUBLIC_CA: &str = "https://acme-v02.api.letsencrypt.org/directory";

@@ -1,9 +1,9 @@
 //! Simulated hosts on one link. Each has its own network, processes, host name, /etc, /usr, /run and /var/lib.
 
-use crate::dev::{output, wait};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use testkit::dev::{output, wait};
 
 const BOOT: &str = r#"
     hostname "$1"; cd "$2"; mkdir etc usr etc.work usr.work lib worker home

@@ -6,12 +6,12 @@ mod hosts;
 mod rented_server;
 mod runbooks;
 
-use crate::dev::output;
-use crate::{binary, package, root, setup};
+use crate::{binary, package, root};
 use anyhow::{Context, Result, ensure};
 use hosts::Host;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use testkit::dev::output;
 
 const HOSTS: [(&str, &str); 5] = [
     ("master-1", "10.0.0.1"),
@@ -150,7 +150,7 @@ fn on_hosts(test: &str, check: fn(&Path, &mut Vec<Host>, &Host) -> Result<()>) {
     {
         return testkit::skip(test, "needs root and containerd");
     }
-    let (dir, mut hosts) = (setup::new_temp_dir("guide").unwrap(), Vec::new());
+    let (dir, mut hosts) = (testkit::dev::new_temp_dir("guide").unwrap(), Vec::new());
     let result = Host::boot(&dir, "switch").and_then(|switch| check(&dir, &mut hosts, &switch));
     if let Err(error) = &result {
         eprintln!("{error:#}");

@@ -4,12 +4,12 @@
 
 use super::hosts::Host;
 use super::{HOSTS, Site, blocks, follow};
-use crate::dev::wait;
 use crate::root;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
+use testkit::dev::wait;
 
 /// Positions in `HOSTS`.
 const MASTER_1: usize = 0;

@@ -1,12 +1,12 @@
 //! The disks of the virtual machines, which have Debian 13 and a console.
 
-use crate::dev::output;
 use crate::{binary, setup, step};
 use anyhow::Result;
 use std::ffi::OsStr;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use testkit::dev::output;
 
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,iproute2,nftables,\
                         containerd,runc,crun,containernetworking-plugins,nfs-common,nfs-kernel-server,busybox-static,\

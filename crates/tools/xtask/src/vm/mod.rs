@@ -10,7 +10,6 @@ mod s3;
 mod stock;
 mod wireguard;
 
-use crate::dev::{Dev, output};
 use crate::setup::{self, Purpose};
 use anyhow::{Context, Result, bail};
 use machine::{MASTER, Machine};
@@ -18,6 +17,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use testkit::dev::{Dev, output};
 
 /// An emulated machine is about twenty times slower than its host.
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -32,7 +32,7 @@ struct Lab<'a> {
 }
 
 fn wait<T>(what: &str, attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    crate::dev::wait_within(WAIT_MAX, Duration::from_secs(1), what, attempt)
+    testkit::dev::wait_within(WAIT_MAX, Duration::from_secs(1), what, attempt)
 }
 
 impl Lab<'_> {
@@ -128,14 +128,14 @@ pub(crate) fn run(names: &[&str]) -> Result<()> {
     setup::prepare_local(Purpose::Vm)?;
     let is_wanted = |name: &str| names.is_empty() || names.contains(&name);
     if of_worker.into_iter().any(is_wanted) {
-        let dir = setup::new_temp_dir("vm")?;
+        let dir = testkit::dev::new_temp_dir("vm")?;
         let dev = Dev { dir: dir.join("cluster"), binary: crate::binary() };
         let result = check(&dev, &dir, names);
         let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
         result.and(removed)?;
     }
     for (part, steps) in stock::PARTS.into_iter().filter(|(part, _)| is_wanted(part)) {
-        let dir = setup::new_temp_dir("vm")?;
+        let dir = testkit::dev::new_temp_dir("vm")?;
         let result = stock::run(&dir, part, steps);
         let removed = std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()));
         // A failed check matters more than a failed cleanup.

@@ -7,7 +7,6 @@ mod steps;
 
 use super::machine::{Machine, Size};
 use super::{image, wait};
-use crate::dev::{http, output};
 use crate::{binary, older_versions, package, root, setup};
 use anyhow::{Context, Result, ensure};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -15,6 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use steps::Step;
+use testkit::dev::{http, output};
 
 pub(super) const PARTS: [(&str, &[Step]); 2] = [("first run", steps::FIRST_RUN), ("upgrades", steps::UPGRADES)];
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,systemd-resolved,dbus,apparmor,ufw,\

@@ -6,13 +6,11 @@ mod programming;
 mod proxy;
 mod traffic;
 
-use crate::dev::Dev;
-use crate::setup::{self, Purpose};
-use crate::{HELP, build_binaries};
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use testkit::dev::Dev;
 
 const WORKER_MB_MAX: f64 = 50.0;
 /// How long the cluster is left alone before its memory is read.
@@ -109,18 +107,20 @@ impl Lab<'_> {
     }
 }
 
-pub(crate) fn bench(flags: &[&str]) -> Result<()> {
-    let parts: Vec<&str> = match flags {
-        [] => PARTS.into(),
-        ["--only", list] if list.split(',').all(|part| PARTS.contains(&part)) => list.split(',').collect(),
-        _ => bail!("bench network accepts only --only with a list of {}\n\n{HELP}", PARTS.join(",")),
-    };
-    let setup = setup::prepare(Purpose::BenchNetwork)?;
-    let kubernetes = setup::conda_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
-    build_binaries(&setup, &["balsa"])?;
-    let rows = Dev::temporary("network", |dev| measure(dev, &parts, &kubernetes))?;
-    let linked =
-        if setup.rocksdb == crate::rocksdb::Library::FromEnvironment { ", RocksDB from ROCKSDB_LIB_DIR" } else { "" };
+#[derive(clap::Args)]
+pub(crate) struct Flags {
+    /// Parts to run, comma-separated.
+    #[arg(long, value_delimiter = ',', value_parser = PARTS, default_values = PARTS)]
+    only: Vec<String>,
+    /// Directory with kube-proxy and kubectl.
+    #[arg(long)]
+    kubernetes: PathBuf,
+}
+
+pub(crate) fn bench(balsa: &Path, flags: &Flags) -> Result<()> {
+    let parts = Vec::from_iter(flags.only.iter().map(String::as_str));
+    let rows = Dev::temporary(balsa, "network", |dev| measure(dev, &parts, &flags.kubernetes))?;
+    let linked = if std::env::var_os("ROCKSDB_LIB_DIR").is_some() { ", RocksDB from ROCKSDB_LIB_DIR" } else { "" };
     println!("\n3 masters, 3 workers, release build{linked}; medians of alternating rounds");
     println!("{:<30} {:>10} {:>10} {:<12} {:>6} {:>7}", "", "Balsa", "peer", "", "ratio", "target");
     rows.iter().for_each(|row| println!("{}", row.line()));
@@ -147,7 +147,7 @@ fn measure(dev: &Dev, parts: &[&str], kubernetes: &Path) -> Result<Vec<Row>> {
     };
     add("memory", &|| {
         std::thread::sleep(SETTLE);
-        let balsa = crate::idle::largest(&dev.dir, "worker")?;
+        let balsa = crate::dev_cluster::idle::largest(&dev.dir, "worker")?;
         Ok(vec![Row { what: "idle worker, MB", balsa, peer: ("limit", WORKER_MB_MAX), target: Target::AtMost(1.0) }])
     })?;
     add("encryption", &|| encryption::measure(&lab))?;

@@ -1,22 +1,10 @@
 //! `cargo xtask bench failover`: what the loss of a leader costs, by `balsa chaos` and its judgement.
 
-use crate::setup::{self, Purpose};
-use crate::{binary, build};
+use crate::Output;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Command, Stdio};
-
-const HELP: &str = "\
-cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o FORMAT]
-  --kills N     leaders killed with -9 (1000, about 35 min)
-  --others N    leaders frozen, cut off, told to hand over, and stopped as
-                planned, each (100); these once more with the masters' data
-                in /dev/shm, which needs 1 GiB
-  --report DIR  keeps the reports of `balsa chaos` there
-  -o FORMAT     text (the default) or json
-Fails when a target of the design is missed, when fewer faults than asked for
-were carried out, and when a verdict is not clean.";
 
 /// The targets of the design, in milliseconds: after a kill until writes are accepted, and until a pod is bound;
 /// the longest gap between writes when leadership is handed over as planned.
@@ -25,36 +13,21 @@ pub(crate) const WRITES_P99_MAX: f64 = 200.0;
 const BIND_P99_MAX: f64 = 1_000.0;
 const HAND_OVER_MAX: f64 = 50.0;
 
-struct Flags {
+#[derive(clap::Args)]
+pub(crate) struct Flags {
+    /// Number of leaders that are killed with -9. The default takes about 35 minutes.
+    #[arg(long, default_value_t = 1_000)]
     kills: u32,
+    /// Number of leaders that are frozen, cut off, asked to hand over, and stopped, each. The stops run again with the
+    /// masters' data in /dev/shm, which needs 1 GiB.
+    #[arg(long, default_value_t = 100)]
     others: u32,
+    /// Keep the reports of `balsa chaos` in this directory.
+    #[arg(long)]
     report: Option<String>,
-    json: bool,
-}
-
-fn parse(words: &[&str]) -> Result<Flags> {
-    let mut flags = Flags { kills: 1_000, others: 100, report: None, json: false };
-    let mut rest = words.iter();
-    while let Some(word) = rest.next() {
-        let mut value = || rest.next().copied().with_context(|| format!("{word} needs a value\n\n{HELP}"));
-        match *word {
-            "--kills" => flags.kills = value()?.parse().context("--kills: a number")?,
-            "--others" => flags.others = value()?.parse().context("--others: a number")?,
-            "--report" => flags.report = Some(value()?.into()),
-            "-o" => {
-                flags.json = match value()? {
-                    "json" => true,
-                    "text" => false,
-                    other => bail!("-o {other}: text or json\n\n{HELP}"),
-                }
-            }
-            other => bail!("bench failover: {other} is not known\n\n{HELP}"),
-        }
-    }
-    if flags.kills + flags.others == 0 {
-        bail!("bench failover: with --kills 0 and --others 0 nothing is measured");
-    }
-    Ok(flags)
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: Output,
 }
 
 /// A leg of this name has its masters' data in memory. For up to a second after a planned stop there is one master fewer, and
@@ -81,11 +54,11 @@ fn scenario(leg: &str, times: u32) -> String {
 }
 
 /// Runs one and returns its report; a verdict that is not clean is a failure of the bench.
-fn run(leg: &str, times: u32, dir: &Path) -> Result<Value> {
+fn run(balsa: &Path, leg: &str, times: u32, dir: &Path) -> Result<Value> {
     let (file, report) = (dir.join(format!("{leg}.yaml")), dir.join(leg));
     std::fs::write(&file, scenario(leg, times))?;
     eprintln!("== {times} x {leg} of the leader (about {} min)", 1 + times / 30);
-    let mut chaos = Command::new(binary());
+    let mut chaos = Command::new(balsa);
     chaos.args(["chaos", "run"]).arg(&file).args(["--seed", "1", "-o", "json", "--report"]).arg(&report);
     if leg.ends_with(IN_MEMORY) {
         chaos.env("TMPDIR", MEMORY);
@@ -176,12 +149,10 @@ fn wrong(leg: &str, times: u32, report: &Value) -> Vec<String> {
     wrong
 }
 
-pub(crate) fn bench(words: &[&str]) -> Result<()> {
-    if matches!(words, ["--help" | "-h"]) {
-        println!("{HELP}");
-        return Ok(());
+pub(crate) fn bench(balsa: &Path, flags: &Flags) -> Result<()> {
+    if flags.kills == 0 && flags.others == 0 {
+        bail!("bench failover: with --kills 0 and --others 0 nothing is measured");
     }
-    let flags = parse(words)?;
     let others = ["pause", "cut", "transfer", "stop", "stop-in-memory"].map(|leg| (leg, flags.others));
     let legs = std::iter::once(("kill", flags.kills)).chain(others);
     let asked: Vec<(&str, u32)> = legs.filter(|(_, times)| *times > 0).collect();
@@ -190,18 +161,17 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
     {
         bail!("--report {report}: {leg} is there already; name another folder");
     }
-    build(&setup::prepare(Purpose::Run)?)?;
     let dir = match &flags.report {
         Some(report) => {
             std::fs::create_dir_all(report)?;
             report.into()
         }
-        None => setup::new_temp_dir("failover")?,
+        None => testkit::dev::new_temp_dir("failover")?,
     };
     // One that fails takes nothing from what the others have measured.
     let (mut reports, mut failed) = (Vec::new(), Vec::new());
     for (leg, times) in asked {
-        match run(leg, times, &dir) {
+        match run(balsa, leg, times, &dir) {
             Ok(report) => reports.push((leg, times, report)),
             Err(error) => failed.push(format!("{error:#}")),
         }
@@ -214,7 +184,7 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
         false => eprintln!("the reports are kept in {}", dir.display()),
     }
     let judged: Vec<Judged> = reports.iter().flat_map(|(leg, _, report)| judged(leg, report)).collect();
-    if flags.json {
+    if flags.output == Output::Json {
         let judged: Vec<Value> = judged.iter().map(Judged::json).collect();
         let all: serde_json::Map<String, Value> =
             reports.into_iter().map(|(leg, _, report)| (leg.to_string(), report)).collect();

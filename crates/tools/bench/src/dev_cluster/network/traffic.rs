@@ -2,9 +2,9 @@
 
 use super::programming::Service;
 use super::{Lab, Row, Running, Target, median};
-use crate::dev::output;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
+use testkit::dev::output;
 
 const ROUNDS: usize = 5;
 const SECONDS: &str = "3";

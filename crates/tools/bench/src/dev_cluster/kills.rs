@@ -1,9 +1,10 @@
 //! `cargo xtask bench kills`: the tests that kill leaders, run for what they measure.
 
-use crate::failover::{WRITES_P50_MAX, WRITES_P99_MAX};
-use crate::setup::{self, Purpose};
-use crate::{binary, build, cargo, root};
+use super::failover::{WRITES_P50_MAX, WRITES_P99_MAX};
 use anyhow::{Context, Result, bail};
+use std::path::Path;
+use std::process::Command;
+use testkit::dev::root;
 
 /// What a story told of its kills, in milliseconds.
 #[derive(Debug, PartialEq)]
@@ -61,12 +62,9 @@ impl Story {
 const STORIES: [&str; 3] = ["idle", "rollout", "200 pods"];
 
 /// Runs the tests that kill leaders, `n` times each, and shows what they measured.
-pub(crate) fn bench(n: &str) -> Result<()> {
-    let n: u64 = n.parse().ok().filter(|n| *n > 0).with_context(|| format!("bench kills {n}: how many kills?"))?;
-    let setup = setup::prepare(Purpose::Run)?;
-    build(&setup)?;
+pub(crate) fn bench(balsa: &Path, n: u64) -> Result<()> {
     eprintln!("== {n} kills of each kind (about {} min)", 1 + n / 5);
-    let mut command = cargo(&setup);
+    let mut command = Command::new("cargo");
     // Only the masters are measured, so the tests come from the test build.
     command.args([
         "test",
@@ -79,7 +77,7 @@ pub(crate) fn bench(n: &str) -> Result<()> {
         "--nocapture",
         "--test-threads=1",
     ]);
-    command.env("RUN_SLOW_TESTS", "1").env("BALSA_BINARY", binary()).env("BALSA_KILLS", n.to_string());
+    command.env("RUN_SLOW_TESTS", "1").env("BALSA_BINARY", balsa).env("BALSA_KILLS", n.to_string());
     let output = command.current_dir(root()).output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     let stories = text.lines().filter_map(|line| parse(line).transpose()).collect::<Result<Vec<_>>>()?;

@@ -1,16 +1,16 @@
 //! `cargo xtask bench crash`: what the clients of a Service, an Ingress and a pool address see when a host crashes.
 
-use crate::dev::{Dev, http, wait};
-use crate::setup::{self, Purpose};
-use crate::{HELP, build_binaries};
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
+use std::num::NonZeroUsize;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use testkit::dev::{Dev, http, wait};
 
 const MANIFEST: &str = include_str!("crash.yaml");
 const POOL: &str = "{apiVersion: v1, kind: Service, metadata: {name: NAME}, spec: {
@@ -250,21 +250,21 @@ fn measure(dev: &Dev, count: usize) -> Result<Vec<Crash>> {
     (0..count).map(one).collect()
 }
 
-pub(crate) fn bench(flags: &[&str]) -> Result<()> {
-    let (count, network) = match flags {
-        ["--crashes", n, rest @ ..] => {
-            (n.parse().ok().filter(|n| *n > 0).context("--crashes: a number above 0")?, rest)
-        }
-        rest => (20, rest),
-    };
-    if !matches!(network, [] | ["--encrypt-network"]) {
-        bail!("bench crash accepts only --crashes N, and then --encrypt-network\n\n{HELP}");
-    }
-    let setup = setup::prepare(Purpose::Run)?;
-    if std::env::var_os("BALSA_BINARY").is_none() {
-        build_binaries(&setup, &["balsa"])?;
-    }
-    let crashes = Dev::temporary_with("crash", &[&["--shared-hosts"], network].concat(), |dev| measure(dev, count))?;
+#[derive(clap::Args)]
+pub(crate) struct Flags {
+    /// Number of crashes.
+    #[arg(long, default_value = "20")]
+    crashes: NonZeroUsize,
+    /// Encrypt the traffic between the hosts.
+    #[arg(long)]
+    encrypt_network: bool,
+}
+
+pub(crate) fn bench(balsa: &Path, flags: &Flags) -> Result<()> {
+    let count = flags.crashes.get();
+    let network: &[&str] = if flags.encrypt_network { &["--encrypt-network"] } else { &[] };
+    let crashes =
+        Dev::temporary_with(balsa, "crash", &[&["--shared-hosts"], network].concat(), |dev| measure(dev, count))?;
     println!("\n{count} crashes of one of {HOSTS} hosts with both roles, every other one of the leader's host");
     let rows = table(&crashes);
     for (client, seen, is_met) in &rows {

@@ -2,10 +2,10 @@
 
 use super::traffic::serve;
 use super::{Lab, Row, Running, SETTLE, Target, median};
-use crate::dev::{output, wait};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::process::Command;
+use testkit::dev::{output, wait};
 
 const ROUNDS: usize = 3;
 const PATHS: [&str; 4] = ["plain", "wireguard-go", "encrypted", "relayed"];
@@ -99,7 +99,7 @@ fn round(lab: &Lab, pods: &[String; 2]) -> Result<[Sample; 4]> {
 fn growth_mb(lab: &Lab) -> Result<f64> {
     let settled = || {
         std::thread::sleep(SETTLE);
-        crate::idle::largest(&lab.dev.dir, "worker")
+        crate::dev_cluster::idle::largest(&lab.dev.dir, "worker")
     };
     let before = settled()?;
     lab.dev.run(&["network", "encryption", "on"])?;

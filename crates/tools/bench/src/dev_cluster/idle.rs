@@ -1,12 +1,10 @@
 //! `cargo xtask bench idle`: what a cluster without pods takes, and how long it is until it stands.
 
-use crate::dev::Dev;
-use crate::setup::{self, Purpose};
-use crate::{binary, build};
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use testkit::dev::Dev;
 
 /// The targets of the design: megabytes of an idle master and worker, seconds of `dev up`.
 const TARGETS: [(&str, f64); 3] = [("master RSS, MB", 70.0), ("worker RSS, MB", 50.0), ("dev up, s", 5.0)];
@@ -16,15 +14,14 @@ const N_PODS: usize = 100;
 const CORE_PERCENT_MAX: f64 = 2.0;
 const CPU_WINDOW: Duration = Duration::from_secs(60);
 
-pub(crate) fn bench() -> Result<()> {
-    build(&setup::prepare(Purpose::Run)?)?;
-    let measured = measure()?;
+pub(crate) fn bench(balsa: &Path) -> Result<()> {
+    let measured = measure(balsa)?;
     println!("3 masters and 3 workers, no pods, release build; containerd's own memory is not counted");
     println!("{:<16} {:>9} {:>8}", "", "measured", "target");
     for ((what, target), value) in TARGETS.iter().zip(measured) {
         println!("{what:<16} {value:>9.1} {target:>8.0}");
     }
-    let percent = Dev::temporary("idle-pods", monitoring_cost)?;
+    let percent = Dev::temporary(balsa, "idle-pods", monitoring_cost)?;
     println!(
         "a worker with {N_PODS} pods uses {percent:.2} % of a core, monitoring included (target: under {CORE_PERCENT_MAX} %)"
     );
@@ -77,13 +74,12 @@ fn missed(measured: [f64; 3]) -> Vec<String> {
     over.map(|((what, target), value)| format!("{what}: {value:.1}, at most {target:.0}")).collect()
 }
 
-/// Memory of the largest master and of the largest worker, in MiB, and the seconds of `dev up`, of the release
-/// binary that was built last.
-pub(crate) fn measure() -> Result<[f64; 3]> {
-    let dir = setup::new_temp_dir("idle")?;
-    eprintln!("if this is interrupted: {} dev down --dir {}", binary().display(), dir.display());
-    let measured = measure_in(&dir);
-    let down = dev("down", &dir).with_context(|| format!("remove {} by hand", dir.display()));
+/// Memory of the largest master and of the largest worker, in MiB, and the seconds of `dev up`.
+pub(crate) fn measure(balsa: &Path) -> Result<[f64; 3]> {
+    let dir = testkit::dev::new_temp_dir("idle")?;
+    eprintln!("if this is interrupted: {} dev down --dir {}", balsa.display(), dir.display());
+    let measured = measure_in(balsa, &dir);
+    let down = dev(balsa, "down", &dir).with_context(|| format!("remove {} by hand", dir.display()));
     match (measured, down) {
         (Ok(measured), Ok(())) => Ok(measured),
         (Err(error), Ok(())) | (Ok(_), Err(error)) => Err(error),
@@ -91,13 +87,13 @@ pub(crate) fn measure() -> Result<[f64; 3]> {
     }
 }
 
-fn dev(verb: &str, dir: &Path) -> Result<()> {
-    crate::dev::output(&mut testkit::balsa(&binary(), dir, &["dev", verb]), "").map(drop)
+fn dev(balsa: &Path, verb: &str, dir: &Path) -> Result<()> {
+    testkit::dev::output(&mut testkit::balsa(balsa, dir, &["dev", verb]), "").map(drop)
 }
 
-fn measure_in(dir: &Path) -> Result<[f64; 3]> {
+fn measure_in(balsa: &Path, dir: &Path) -> Result<[f64; 3]> {
     let started = Instant::now();
-    dev("up", dir)?;
+    dev(balsa, "up", dir)?;
     let seconds = started.elapsed().as_secs_f64();
     std::thread::sleep(SETTLE);
     Ok([largest(dir, "master")?, largest(dir, "worker")?, seconds])

@@ -1,47 +1,57 @@
 //! A development cluster, driven through the `balsa` binary, and a minimal HTTP client.
 
-use crate::{binary, root};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::io::{Read, Write};
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-pub(crate) struct Dev {
-    pub(crate) dir: PathBuf,
-    pub(crate) binary: PathBuf,
+pub struct Dev {
+    pub dir: PathBuf,
+    pub binary: PathBuf,
+}
+
+/// The root of the repository.
+pub fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().expect("this crate is in the repository")
+}
+
+/// A new private directory. Its contents are run as root, so it must not exist yet.
+pub fn new_temp_dir(what: &str) -> Result<PathBuf> {
+    // On a disk: /tmp may be memory, where a sync costs nothing.
+    let on_disk = || Some(PathBuf::from("/var/tmp")).filter(|dir| dir.exists());
+    let parent = std::env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(std::env::temp_dir);
+    let dir = parent.join(format!("balsa-{what}-{}", std::process::id()));
+    std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("creating {}", dir.display()))?;
+    Ok(dir)
 }
 
 /// Runs a command that must succeed, and returns its standard output.
-pub(crate) fn output(command: &mut Command, input: &str) -> Result<String> {
-    Ok(testkit::output(command, input)?)
+pub fn output(command: &mut Command, input: &str) -> Result<String> {
+    Ok(crate::output(command, input)?)
 }
 
-pub(crate) fn wait<T>(what: &str, attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub fn wait<T>(what: &str, attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     wait_within(WAIT_MAX, Duration::from_millis(100), what, attempt)
 }
 
 /// Calls `attempt` until it returns a value. A timeout reports the last error.
-pub(crate) fn wait_within<T>(
+pub fn wait_within<T>(
     timeout: Duration,
     pause: Duration,
     what: &str,
     mut attempt: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let found =
-        testkit::poll(timeout, pause, || attempt().map_err(|error| format!(": {error:#}"))?.ok_or(String::new()));
+    let found = crate::poll(timeout, pause, || attempt().map_err(|error| format!(": {error:#}"))?.ok_or(String::new()));
     found.map_err(|last| anyhow::anyhow!("timed out after {} s waiting for {what}{last}", timeout.as_secs()))
 }
 
 /// Sends one HTTP/1.0 request with a JSON body, and returns the body of a successful response.
-pub(crate) fn http(
-    mut stream: impl Read + Write,
-    (method, host, path): (&str, &str, &str),
-    body: &str,
-) -> Result<String> {
+pub fn http(mut stream: impl Read + Write, (method, host, path): (&str, &str, &str), body: &str) -> Result<String> {
     let ty = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let head =
         format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {ty}\r\nContent-Length: {}", body.len());
@@ -56,42 +66,37 @@ pub(crate) fn http(
 }
 
 impl Dev {
-    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = testkit::balsa(&self.binary, &self.dir, arguments);
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = crate::balsa(&self.binary, &self.dir, arguments);
         command.current_dir(root());
         command
     }
 
-    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
+    pub fn run(&self, arguments: &[&str]) -> Result<String> {
         output(&mut self.command(arguments), "")
     }
 
-    pub(crate) fn json(&self, arguments: &[&str]) -> Result<Value> {
+    pub fn json(&self, arguments: &[&str]) -> Result<Value> {
         Ok(serde_json::from_str(&self.run(&[arguments, &["-o", "json"]].concat())?)?)
     }
 
-    pub(crate) fn apply(&self, manifest: &str) -> Result<String> {
+    pub fn apply(&self, manifest: &str) -> Result<String> {
         output(&mut self.command(&["apply", "-f", "-"]), manifest)
     }
 
     /// The cluster's plan: its runtime, and the tag and slot that its names and addresses follow from.
-    pub(crate) fn topology(&self) -> Result<Value> {
+    pub fn topology(&self) -> Result<Value> {
         let text = std::fs::read_to_string(root().join(&self.dir).join("topology.json"))?;
         serde_json::from_str(&text).context("reading topology.json")
     }
 
-    pub(crate) fn leader(&self) -> Result<String> {
+    pub fn leader(&self) -> Result<String> {
         let status = self.json(&["status"])?;
         Ok(status["leader"].as_str().filter(|name| !name.is_empty()).context("there is no leader")?.into())
     }
 
     /// Waits until the pods with a label are exactly `count`, and all are ready and `wanted`.
-    pub(crate) fn wait_for_pods(
-        &self,
-        label: &str,
-        count: usize,
-        wanted: impl Fn(&Value) -> bool,
-    ) -> Result<Vec<Value>> {
+    pub fn wait_for_pods(&self, label: &str, count: usize, wanted: impl Fn(&Value) -> bool) -> Result<Vec<Value>> {
         wait(&format!("{count} ready pods with the label {label}"), || {
             let pods = self.json(&["get", "pods", "-l", label])?["items"].as_array().cloned().unwrap_or_default();
             let is_ready = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true && wanted(pod);
@@ -101,15 +106,25 @@ impl Dev {
 
     /// Runs `work` on a new cluster in a temporary directory, and removes the cluster, also after a failure. The workers
     /// have no upstream DNS server.
-    pub(crate) fn temporary<T>(name: &str, work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
-        Dev::temporary_with(name, &[], work)
+    pub fn temporary<T>(binary: &Path, name: &str, work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
+        Dev::temporary_with(binary, name, &[], work)
     }
 
     /// The same with flags for `dev up`.
-    pub(crate) fn temporary_with<T>(name: &str, flags: &[&str], work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
-        let parent = crate::setup::new_temp_dir(name)?;
-        let (dev, resolv_conf) = (Dev { dir: parent.join("cluster"), binary: binary() }, parent.join("resolv.conf"));
-        eprintln!("if this is interrupted: {} dev down --dir {}", binary().display(), dev.dir.display());
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "`dev down` has removed the mounts, and `runtime` would slow xtask's build"
+    )]
+    pub fn temporary_with<T>(
+        binary: &Path,
+        name: &str,
+        flags: &[&str],
+        work: impl FnOnce(&Dev) -> Result<T>,
+    ) -> Result<T> {
+        let parent = new_temp_dir(name)?;
+        let (dev, resolv_conf) =
+            (Dev { dir: parent.join("cluster"), binary: binary.into() }, parent.join("resolv.conf"));
+        eprintln!("if this is interrupted: {} dev down --dir {}", binary.display(), dev.dir.display());
         std::fs::write(&resolv_conf, "")?;
         let result = dev
             .run(&[&["dev", "up", "--resolv-conf", &resolv_conf.to_string_lossy()], flags].concat())

@@ -4,7 +4,6 @@
 //! from the start of the process, or of the write, until a new connection reaches the right endpoint.
 
 use super::{Lab, Row, Running, Target, median};
-use crate::dev::{http, output, wait};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::io::Read;
@@ -14,6 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use testkit::dev::{http, output, wait};
 
 const SERVICES: usize = 5_000;
 const WRITERS: usize = 20;

@@ -1,14 +1,12 @@
 //! `cargo xtask bench move`: the pause of a PostgreSQL database that moves, and the rate of the copy beside plain rsync.
 
-use crate::build_binaries;
-use crate::dev::{Dev, output, wait};
-use crate::setup::{self, Purpose};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use testkit::dev::{Dev, output, wait};
 
 const ROUNDS: usize = 3;
 const PAUSE_MAX_S: f64 = 10.0;
@@ -163,7 +161,7 @@ impl Database<'_> {
         });
         daemon.kill().and_then(|()| daemon.wait())?;
         let duration = copied?;
-        std::fs::remove_dir_all(&copy)?;
+        runtime::tree::remove(&copy)?;
         Ok(duration)
     }
 
@@ -195,11 +193,8 @@ impl Database<'_> {
     }
 }
 
-pub(crate) fn bench() -> Result<()> {
-    if std::env::var_os("BALSA_BINARY").is_none() {
-        build_binaries(&setup::prepare(Purpose::Test)?, &["balsa"])?;
-    }
-    let rounds = Dev::temporary_with("move", &["--workers", "2"], |dev| {
+pub(crate) fn bench(balsa: &Path) -> Result<()> {
+    let rounds = Dev::temporary_with(balsa, "move", &["--workers", "2"], |dev| {
         let database = Database::start(dev)?;
         (0..ROUNDS).map(|_| database.round()).collect::<Result<Vec<_>>>()
     })?;

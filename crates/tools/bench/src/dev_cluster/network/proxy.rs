@@ -4,12 +4,12 @@ use super::peers::{self, HAPROXY, HOST, NGINX, Proxy};
 use super::programming::Api;
 use super::traffic::{number_after, serve};
 use super::{Lab, Row, Target, median};
-use crate::dev::{http, output, wait};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use testkit::dev::{http, output, wait};
 
 const BALSA: Proxy = ("Balsa", [80, 443]);
 const ROUNDS: usize = 5;

@@ -1,8 +1,5 @@
 //! `cargo xtask bench images`: the built-in registry compared with Debian's docker-registry, and the time of `balsa deploy`.
 
-use crate::build_binaries;
-use crate::dev::{Dev, http, output, wait};
-use crate::setup::{self, Purpose};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
@@ -10,6 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use testkit::dev::{Dev, http, output, wait};
 
 const ROUNDS: usize = 7;
 const LAYER_MIB: u64 = 256;
@@ -138,12 +136,10 @@ fn deploy_times(dev: &Dev) -> Result<Vec<f64>> {
     Ok(times)
 }
 
-pub(crate) fn bench() -> Result<()> {
-    setup::prepare_programs(&[("docker-registry", "docker-registry")])?;
-    build_binaries(&setup::prepare(Purpose::Test)?, &["balsa"])?;
+pub(crate) fn bench(balsa: &Path) -> Result<()> {
     let flags = ["--masters", "1", "--workers", "1"];
     let (mut times, [own, peer]) =
-        Dev::temporary_with("images", &flags, |dev| Ok((deploy_times(dev)?, transfer_rates(dev)?)))?;
+        Dev::temporary_with(balsa, "images", &flags, |dev| Ok((deploy_times(dev)?, transfer_rates(dev)?)))?;
     let mut is_met = median(&mut times) <= DEPLOY_MAX_S;
     println!(
         "a changed file is first served after {:.2} s without the build  target: at most {DEPLOY_MAX_S} s",

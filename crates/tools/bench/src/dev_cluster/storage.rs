@@ -1,11 +1,10 @@
 //! `cargo xtask bench storage`: writes to a `sized` volume, beside a `local` volume on the same disk.
 
-use crate::build_binaries;
-use crate::dev::Dev;
-use crate::setup::{self, Purpose};
 use anyhow::{Result, bail};
 use serde_json::json;
+use std::path::Path;
 use std::time::Instant;
+use testkit::dev::Dev;
 
 const CLASSES: [&str; 2] = ["sized", "local"];
 const ROUNDS: usize = 5;
@@ -55,9 +54,8 @@ fn rates(dev: &Dev, amount: f64, operands: &str) -> Result<[f64; 2]> {
     }))
 }
 
-pub(crate) fn bench() -> Result<()> {
-    build_binaries(&setup::prepare(Purpose::Test)?, &["balsa"])?;
-    let results = Dev::temporary("storage", |dev| {
+pub(crate) fn bench(balsa: &Path) -> Result<()> {
+    let results = Dev::temporary(balsa, "storage", |dev| {
         start(dev)?;
         LOADS.iter().map(|(_, amount, operands)| rates(dev, *amount, operands)).collect::<Result<Vec<_>>>()
     })?;

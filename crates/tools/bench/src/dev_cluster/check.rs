@@ -1,51 +1,29 @@
 //! `cargo xtask bench --check`: a short `bench store` and `bench idle` beside the committed baseline.
 
-use crate::baseline::{Baseline, Figure, Kind, Measured, OVER_ETCD, table};
-use crate::setup::{self, Purpose};
-use crate::{bench, build, idle, root};
+use super::baseline::{Baseline, Figure, Kind, Measured, OVER_ETCD, table};
+use super::idle;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-
-const HELP: &str = "\
-cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
-  --renew      writes crates/tools/bench/baseline.json instead of comparing with it
-  --etcd PATH  the etcd to measure beside Balsa; by default the installed one
-  --no-etcd    measures Balsa alone: ratios to etcd are not judged";
+use std::process::{Command, Stdio};
+use testkit::dev::root;
 
 const BASELINE: &str = "crates/tools/bench/baseline.json";
 
-#[derive(Default)]
-struct Flags {
+#[derive(clap::Args)]
+pub(crate) struct Flags {
+    /// Write crates/tools/bench/baseline.json, and do not fail on a difference from it.
+    #[arg(long)]
     renew: bool,
-    alone: bool,
+    /// The etcd binary to compare with. `cargo xtask bench` passes the installed one.
+    #[arg(long)]
     etcd: Option<PathBuf>,
+    /// Measure only Balsa, and check no ratio to etcd.
+    #[arg(long, conflicts_with = "etcd")]
+    no_etcd: bool,
 }
 
-fn parse(words: &[&str]) -> Result<Flags> {
-    let mut flags = Flags::default();
-    let mut rest = words.iter();
-    while let Some(word) = rest.next() {
-        match *word {
-            "--renew" => flags.renew = true,
-            "--no-etcd" => flags.alone = true,
-            "--etcd" => flags.etcd = Some(rest.next().context("--etcd needs a path")?.into()),
-            other => bail!("bench --check: {other} is not known\n\n{HELP}"),
-        }
-    }
-    if flags.alone && flags.etcd.is_some() {
-        bail!("bench --check: --etcd and --no-etcd exclude each other\n\n{HELP}");
-    }
-    Ok(flags)
-}
-
-pub(crate) fn bench(words: &[&str]) -> Result<()> {
-    if matches!(words, ["--help" | "-h"]) {
-        println!("{HELP}");
-        return Ok(());
-    }
-    let flags = parse(words)?;
+pub(crate) fn bench(balsa: &Path, flags: &Flags) -> Result<()> {
     let path = root().join(BASELINE);
     let before = match std::fs::read_to_string(&path) {
         Ok(text) => Some(Baseline::parse(&text).with_context(|| format!("reading {BASELINE}"))),
@@ -57,9 +35,7 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
     if before.is_none() && !flags.renew {
         bail!("{BASELINE} is missing; `cargo xtask bench --check --renew` writes it");
     }
-    build(&setup::prepare(Purpose::Run)?)?;
-    let etcd = if flags.alone { None } else { flags.etcd.or_else(setup::installed_etcd) };
-    let measured = measure(etcd.as_deref())?;
+    let measured = measure(balsa, flags.etcd.as_deref())?;
     if let Some(before) = &before {
         let rows = before.compare(&measured);
         println!("{}", table(&rows));
@@ -84,11 +60,11 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn measure(etcd: Option<&Path>) -> Result<Measured> {
-    let report = store(etcd)?;
+fn measure(balsa: &Path, etcd: Option<&Path>) -> Result<Measured> {
+    let report = store(balsa, etcd)?;
     let mut figures = figures(&report)?;
     eprintln!("== idle clusters (about 90 s)");
-    let [master, worker, up] = medians([idle::measure()?, idle::measure()?, idle::measure()?]);
+    let [master, worker, up] = medians([idle::measure(balsa)?, idle::measure(balsa)?, idle::measure(balsa)?]);
     for (name, kind, value) in [
         ("idle master RSS, MiB", Kind::Memory, master),
         ("idle worker RSS, MiB", Kind::Memory, worker),
@@ -110,9 +86,10 @@ fn medians<const N: usize>(rounds: [[f64; N]; 3]) -> [f64; N] {
 }
 
 /// Runs the short store bench and returns its report. That targets are missed is not this check's concern.
-fn store(etcd: Option<&Path>) -> Result<Value> {
+fn store(balsa: &Path, etcd: Option<&Path>) -> Result<Value> {
     eprintln!("== writes, reads and watches (about {} min)", if etcd.is_some() { 6 } else { 3 });
-    let mut command = bench::command("store");
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["store", "--balsa"]).arg(balsa).arg("--dir").arg(root().join("target"));
     // Three seconds a row: of one, the figures of two runs differ by more than is allowed.
     command.args(["--quick", "--rounds", "3", "--seconds", "3", "-o", "json"]);
     if let Some(etcd) = etcd {
@@ -280,13 +257,5 @@ mod tests {
     #[test]
     fn the_committed_baseline_is_one() {
         Baseline::parse(&std::fs::read_to_string(root().join(BASELINE)).unwrap()).unwrap();
-    }
-
-    #[test]
-    fn flags_that_are_not_known_are_refused() {
-        assert!(parse(&["--renew", "--etcd", "/usr/bin/etcd"]).is_ok_and(|flags| flags.renew && flags.etcd.is_some()));
-        assert!(parse(&["--quick"]).is_err());
-        assert!(parse(&["--etcd"]).is_err());
-        assert!(parse(&["--no-etcd", "--etcd", "x"]).is_err());
     }
 }
