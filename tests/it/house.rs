@@ -1,5 +1,6 @@
 //! The house itself: which room may lean on which.
 
+mod dependencies;
 mod long_functions;
 mod sources;
 mod string_paths;
