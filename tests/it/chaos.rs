@@ -115,8 +115,8 @@ fn is_violated_without(report: &Path, doomed: impl Fn(&Value) -> bool) -> bool {
 
 /// The second scenario mostly waits for timeouts of `balsa chaos`, so both run concurrently, each on its own cluster.
 #[test]
-fn masters_survive_built_in_and_external_faults() {
-    if !wanted("masters_survive_built_in_and_external_faults") {
+fn masters_survive_built_in_and_external_faults_exclusive() {
+    if !wanted("masters_survive_built_in_and_external_faults_exclusive") {
         return;
     }
     std::thread::scope(|scope| {
@@ -150,8 +150,8 @@ fn masters_die_freeze_and_lose_their_disks() {
 }
 
 #[test]
-fn overload_is_not_a_violation() {
-    if !wanted("overload_is_not_a_violation") {
+fn overload_is_not_a_violation_exclusive() {
+    if !wanted("overload_is_not_a_violation_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -170,8 +170,8 @@ fn overload_is_not_a_violation() {
 }
 
 #[test]
-fn disks_that_are_slow_cost_no_leader() {
-    if !wanted("disks_that_are_slow_cost_no_leader") {
+fn disks_that_are_slow_cost_no_leader_exclusive() {
+    if !wanted("disks_that_are_slow_cost_no_leader_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -180,8 +180,8 @@ fn disks_that_are_slow_cost_no_leader() {
 }
 
 #[test]
-fn accidents_are_noticed_and_survived() {
-    if !wanted("accidents_are_noticed_and_survived") {
+fn accidents_are_noticed_and_survived_exclusive() {
+    if !wanted("accidents_are_noticed_and_survived_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -234,8 +234,8 @@ fn masters_are_harmed_by_commands_that_do_it() {
 }
 
 #[test]
-fn two_of_five_masters_are_gone() {
-    if !wanted("two_of_five_masters_are_gone") {
+fn two_of_five_masters_are_gone_exclusive() {
+    if !wanted("two_of_five_masters_are_gone_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -244,8 +244,8 @@ fn two_of_five_masters_are_gone() {
 }
 
 #[test]
-fn workers_die_while_pods_are_placed() {
-    if !wanted("workers_die_while_pods_are_placed") {
+fn workers_die_while_pods_are_placed_exclusive() {
+    if !wanted("workers_die_while_pods_are_placed_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -309,8 +309,8 @@ fn what_cannot_be_done_is_refused_before_anything_starts() {
 }
 
 #[test]
-fn an_interrupted_run_heals_what_it_harmed() {
-    if !wanted("an_interrupted_run_heals_what_it_harmed") {
+fn an_interrupted_run_heals_what_it_harmed_exclusive() {
+    if !wanted("an_interrupted_run_heals_what_it_harmed_exclusive") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -351,8 +351,8 @@ fn interrupt(running: &Child) {
 }
 
 #[test]
-fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
-    if !wanted("a_run_that_is_interrupted_before_it_begins_leaves_nothing") {
+fn a_run_that_is_interrupted_before_it_begins_leaves_nothing_exclusive() {
+    if !wanted("a_run_that_is_interrupted_before_it_begins_leaves_nothing_exclusive") {
         return;
     }
     let (dir, temp) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -373,8 +373,8 @@ fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
 }
 
 #[test]
-fn the_demo_application_survives_kills_and_a_drain() {
-    const NAME: &str = "the_demo_application_survives_kills_and_a_drain";
+fn the_demo_application_survives_kills_and_a_drain_exclusive() {
+    const NAME: &str = "the_demo_application_survives_kills_and_a_drain_exclusive";
     if !wanted(NAME) {
         return;
     }

@@ -9,15 +9,19 @@ const LEVEL: u32 = 2;
 const NEW_OBJECT: &str = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}}"#;
 
 #[test]
-fn three_masters_of_level_2_serve_their_objects() {
-    let Some(host) = start("cold_start::three_masters_of_level_2_serve_their_objects", &[1, 2, 3]) else { return };
+fn three_masters_of_level_2_serve_their_objects_exclusive() {
+    let Some(host) = start("cold_start::three_masters_of_level_2_serve_their_objects_exclusive", &[1, 2, 3]) else {
+        return;
+    };
     check_serves(&host);
 }
 
 /// The level rises only after every member has reported its own, so a dead master keeps the cluster at level 2.
 #[test]
-fn a_dead_master_of_level_2_must_be_removed_first() {
-    let Some(host) = start("cold_start::a_dead_master_of_level_2_must_be_removed_first", &[1, 2]) else { return };
+fn a_dead_master_of_level_2_must_be_removed_first_exclusive() {
+    let Some(host) = start("cold_start::a_dead_master_of_level_2_must_be_removed_first_exclusive", &[1, 2]) else {
+        return;
+    };
     eventually("a leader at level 2", || {
         let status = host.balsa_json(&["status"]).map_err(|error| error.to_string())?;
         let has_leader = status["leader"] == "master-1" || status["leader"] == "master-2";

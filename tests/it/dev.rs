@@ -16,8 +16,8 @@ fn fails(cluster: &Cluster, arguments: &[&str], why: &str) {
 }
 
 #[test]
-fn members_that_are_paused_or_down_are_told_and_brought_back() {
-    if !wanted("members_that_are_paused_or_down_are_told_and_brought_back") {
+fn members_that_are_paused_or_down_are_told_and_brought_back_exclusive() {
+    if !wanted("members_that_are_paused_or_down_are_told_and_brought_back_exclusive") {
         return;
     }
     let cluster = Cluster::up();
@@ -66,8 +66,8 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
 }
 
 #[test]
-fn what_a_removed_folder_leaves_is_found_by_its_name() {
-    if !wanted("what_a_removed_folder_leaves_is_found_by_its_name") {
+fn what_a_removed_folder_leaves_is_found_by_its_name_exclusive() {
+    if !wanted("what_a_removed_folder_leaves_is_found_by_its_name_exclusive") {
         return;
     }
     let cluster = Cluster::up_with(&["--masters", "1", "--workers", "1"]);

@@ -150,8 +150,8 @@ fn write_past_the_log(cluster: &Cluster) {
 }
 
 #[test]
-fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new() {
-    if !wanted("a_master_with_a_lost_disk_is_refused_and_rejoins_as_new") {
+fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new_exclusive() {
+    if !wanted("a_master_with_a_lost_disk_is_refused_and_rejoins_as_new_exclusive") {
         return;
     }
     let cluster = Cluster::up_with(&["--workers", "0"]);

@@ -148,8 +148,8 @@ fn a_restart_of_the_worker_changes_nothing(cluster: &Cluster) {
 }
 
 #[test]
-fn pods_and_streams_withstand_ordinary_trouble() {
-    const NAME: &str = "pods_and_streams_withstand_ordinary_trouble";
+fn pods_and_streams_withstand_ordinary_trouble_exclusive() {
+    const NAME: &str = "pods_and_streams_withstand_ordinary_trouble_exclusive";
     if !wanted(NAME) {
         return;
     }

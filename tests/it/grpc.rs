@@ -63,8 +63,8 @@ fn tour_once(test: &str, example: &[&str]) -> bool {
 }
 
 #[test]
-fn the_python_example_survives_its_leader() {
-    const TEST: &str = "the_python_example_survives_its_leader";
+fn the_python_example_survives_its_leader_exclusive() {
+    const TEST: &str = "the_python_example_survives_its_leader_exclusive";
     if !wanted(TEST) {
         return;
     }

@@ -196,8 +196,8 @@ fn beside_a_writer(cluster: &Cluster, what: &str, story: impl FnOnce(&Mutex<Writ
 }
 
 #[test]
-fn thirty_leaders_are_killed_while_nothing_else_happens() {
-    const TEST: &str = "thirty_leaders_are_killed_while_nothing_else_happens";
+fn thirty_leaders_are_killed_while_nothing_else_happens_exclusive() {
+    const TEST: &str = "thirty_leaders_are_killed_while_nothing_else_happens_exclusive";
     if !wanted(TEST) {
         return;
     }
@@ -212,8 +212,8 @@ fn thirty_leaders_are_killed_while_nothing_else_happens() {
 }
 
 #[test]
-fn thirty_leaders_are_killed_in_the_middle_of_a_rollout() {
-    if !wanted("thirty_leaders_are_killed_in_the_middle_of_a_rollout") {
+fn thirty_leaders_are_killed_in_the_middle_of_a_rollout_exclusive() {
+    if !wanted("thirty_leaders_are_killed_in_the_middle_of_a_rollout_exclusive") {
         return;
     }
     let cluster = Cluster::up();
@@ -242,8 +242,8 @@ fn thirty_leaders_are_killed_in_the_middle_of_a_rollout() {
 }
 
 #[test]
-fn thirty_leaders_are_killed_while_two_hundred_pods_are_created() {
-    if !wanted("thirty_leaders_are_killed_while_two_hundred_pods_are_created") {
+fn thirty_leaders_are_killed_while_two_hundred_pods_are_created_exclusive() {
+    if !wanted("thirty_leaders_are_killed_while_two_hundred_pods_are_created_exclusive") {
         return;
     }
     // Placed, bound and reported, but not run: the containers of 200 pods would have the machine's two

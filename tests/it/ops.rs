@@ -420,8 +420,8 @@ fn schedule(group: &Group) {
 }
 
 #[test]
-fn the_group_changes_and_all_of_it_is_saved_and_restored() {
-    if !wanted("the_group_changes_and_all_of_it_is_saved_and_restored") {
+fn the_group_changes_and_all_of_it_is_saved_and_restored_exclusive() {
+    if !wanted("the_group_changes_and_all_of_it_is_saved_and_restored_exclusive") {
         return;
     }
     // Dropped after the group: its worker would start again what is killed.
@@ -489,8 +489,8 @@ fn give_up(group: &Group, before_repair: &[u8]) {
 }
 
 #[test]
-fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
-    if !wanted("a_lost_majority_is_repaired_and_a_damaged_disk_is_told") {
+fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told_exclusive() {
+    if !wanted("a_lost_majority_is_repaired_and_a_damaged_disk_is_told_exclusive") {
         return;
     }
     let group = Group::of(&["m1", "m2", "m3"]);
@@ -604,8 +604,8 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
 
 /// Two of four are no quorum, and no majority is without one of them.
 #[test]
-fn two_survivors_prove_that_nothing_is_lost() {
-    if !wanted("two_survivors_prove_that_nothing_is_lost") {
+fn two_survivors_prove_that_nothing_is_lost_exclusive() {
+    if !wanted("two_survivors_prove_that_nothing_is_lost_exclusive") {
         return;
     }
     let group = Group::of(&["m1", "m2", "m3", "m4"]);
@@ -675,8 +675,8 @@ fn a_group_is_upgraded_one_master_at_a_time() {
 }
 
 #[test]
-fn a_single_master_moves_and_takes_others_in() {
-    if !wanted("a_single_master_moves_and_takes_others_in") {
+fn a_single_master_moves_and_takes_others_in_exclusive() {
+    if !wanted("a_single_master_moves_and_takes_others_in_exclusive") {
         return;
     }
     let group = Group::of(&["m1"]);
@@ -696,8 +696,8 @@ fn a_single_master_moves_and_takes_others_in() {
 
 /// Machines that were off for longer than a certificate lasts come back, and the others never come to that.
 #[test]
-fn a_cluster_outlives_its_certificates() {
-    if !wanted("a_cluster_outlives_its_certificates") {
+fn a_cluster_outlives_its_certificates_exclusive() {
+    if !wanted("a_cluster_outlives_its_certificates_exclusive") {
         return;
     }
     let masters = ["m1", "m2", "m3"];

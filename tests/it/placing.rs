@@ -204,8 +204,8 @@ fn spread_keeps_zones_even(cluster: &Cluster) {
 }
 
 #[test]
-fn pods_go_where_their_rules_say() {
-    if !wanted("pods_go_where_their_rules_say") {
+fn pods_go_where_their_rules_say_exclusive() {
+    if !wanted("pods_go_where_their_rules_say_exclusive") {
         return;
     }
     // Placement does not depend on the runtime, and processes start much faster than containers.

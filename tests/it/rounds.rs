@@ -10,8 +10,8 @@ const WRITES_PER_CLIENT: usize = 150;
 const WRITES_PER_SYNC_MIN: usize = 6;
 
 #[test]
-fn concurrent_writes_share_a_followers_sync() {
-    if !wanted("concurrent_writes_share_a_followers_sync") {
+fn concurrent_writes_share_a_followers_sync_exclusive() {
+    if !wanted("concurrent_writes_share_a_followers_sync_exclusive") {
         return;
     }
     let cluster = Cluster::up_with(&["--workers", "0"]);

@@ -38,8 +38,10 @@ pub(crate) fn by_hand(cluster: &Cluster, members: &[&str]) {
 
 /// The agents and the writing client stay those of the previous release, as they do on real hosts.
 #[test]
-fn a_cluster_upgrades_under_load_and_rolls_back_before_finish() {
-    let Some(old) = older_binary("a_cluster_upgrades_under_load_and_rolls_back_before_finish") else { return };
+fn a_cluster_upgrades_under_load_and_rolls_back_before_finish_exclusive() {
+    let Some(old) = older_binary("a_cluster_upgrades_under_load_and_rolls_back_before_finish_exclusive") else {
+        return;
+    };
     let new = binary();
     let cluster = &Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
     let _agents = MEMBERS.map(|member| agents::start(cluster, member, &old, &old));
@@ -67,8 +69,8 @@ fn a_cluster_upgrades_under_load_and_rolls_back_before_finish() {
 }
 
 #[test]
-fn a_failed_worker_is_rolled_back_and_upgraded_later() {
-    let Some(old) = older_binary("a_failed_worker_is_rolled_back_and_upgraded_later") else { return };
+fn a_failed_worker_is_rolled_back_and_upgraded_later_exclusive() {
+    let Some(old) = older_binary("a_failed_worker_is_rolled_back_and_upgraded_later_exclusive") else { return };
     let members = ["master-1", "worker-1"];
     let cluster = &Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
     for member in members {

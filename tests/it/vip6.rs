@@ -220,8 +220,8 @@ fn median_of_finding() -> Duration {
 }
 
 #[test]
-fn an_ipv6_address_outlives_its_holder() {
-    const TEST: &str = "an_ipv6_address_outlives_its_holder";
+fn an_ipv6_address_outlives_its_holder_exclusive() {
+    const TEST: &str = "an_ipv6_address_outlives_its_holder_exclusive";
     if !wanted(TEST) {
         return;
     }

@@ -64,8 +64,8 @@ fn on(cluster: &Cluster, node: &str) -> usize {
 
 /// The scenarios share one cluster. Each leaves all members running.
 #[test]
-fn pods_survive_worker_failures() {
-    if !wanted("pods_survive_worker_failures") {
+fn pods_survive_worker_failures_exclusive() {
+    if !wanted("pods_survive_worker_failures_exclusive") {
         return;
     }
     let cluster = Cluster::up();

@@ -36,8 +36,8 @@ impl Cluster {
 }
 
 #[test]
-fn operators_webhooks_and_tokens_work() {
-    let Some(cluster) = crate::workloads::cluster("operators_webhooks_and_tokens_work", 3, 2) else { return };
+fn operators_webhooks_and_tokens_work_exclusive() {
+    let Some(cluster) = crate::workloads::cluster("operators_webhooks_and_tokens_work_exclusive", 3, 2) else { return };
     std::thread::scope(|scope| {
         scope.spawn(|| identity::tokens_are_bound_to_their_objects(&cluster));
         scope.spawn(|| identity::an_approved_request_gets_a_certificate(&cluster));

@@ -46,8 +46,8 @@ impl Cluster {
 }
 
 #[test]
-fn a_worker_shares_its_host() {
-    let Some(cluster) = cluster("a_worker_shares_its_host", 1, 1) else { return };
+fn a_worker_shares_its_host_exclusive() {
+    let Some(cluster) = cluster("a_worker_shares_its_host_exclusive", 1, 1) else { return };
     std::thread::scope(|scope| {
         scope.spawn(|| resources::requests_follow_usage(&cluster));
         scope.spawn(|| features::a_pod_waits_for_a_node_with_its_handler(&cluster));

@@ -84,8 +84,8 @@ fn a_node_that_cannot_start_pods_receives_none(cluster: &Cluster, bin: &Path) {
 }
 
 #[test]
-fn a_worker_follows_its_hosts_programs() {
-    let Some(cluster) = cluster("a_worker_follows_its_hosts_programs", 1, 1) else { return };
+fn a_worker_follows_its_hosts_programs_exclusive() {
+    let Some(cluster) = cluster("a_worker_follows_its_hosts_programs_exclusive", 1, 1) else { return };
     let (bin, host_path) = (tempfile::tempdir().unwrap(), std::env::var("PATH").unwrap());
     let installed =
         std::env::split_paths(&host_path).map(|dir| dir.join("containerd")).find(|file: &PathBuf| file.exists());

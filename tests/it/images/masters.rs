@@ -111,8 +111,8 @@ fn a_large_push_disturbs_no_master_and_survives_its_receiver() {
 }
 
 #[test]
-fn no_tag_lacks_its_layers_after_kills_removals_and_restores() {
-    if !wanted("no_tag_lacks_its_layers_after_kills_removals_and_restores") {
+fn no_tag_lacks_its_layers_after_kills_removals_and_restores_exclusive() {
+    if !wanted("no_tag_lacks_its_layers_after_kills_removals_and_restores_exclusive") {
         return;
     }
     let group = &start(&["m1"]);

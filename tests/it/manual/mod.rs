@@ -72,8 +72,10 @@ fn every_guide_starts_with_an_example() {
 }
 
 #[test]
-fn the_examples_print_what_the_guides_show() {
-    let Some(cluster) = crate::workloads::cluster("the_examples_print_what_the_guides_show", 3, 3) else { return };
+fn the_examples_print_what_the_guides_show_exclusive() {
+    let Some(cluster) = crate::workloads::cluster("the_examples_print_what_the_guides_show_exclusive", 3, 3) else {
+        return;
+    };
     cluster.dev(&["image", "busybox:1.37", "/bin/busybox"]);
     let selected = std::env::var("BALSA_GUIDES").ok();
     let is_selected = |name: &str| selected.as_ref().is_none_or(|names| names.split(',').any(|one| one == name));

@@ -128,8 +128,8 @@ fn recoveries() {
 }
 
 #[test]
-fn disruptions_under_load() {
-    run("network::disruptions_under_load", DISRUPTIONS, || Lab::up("dual", 3, 3));
+fn disruptions_under_load_exclusive() {
+    run("network::disruptions_under_load_exclusive", DISRUPTIONS, || Lab::up("dual", 3, 3));
 }
 
 #[test]
@@ -139,10 +139,10 @@ fn crashed_hosts() {
 
 /// The dual-stack cluster covers IPv6 in every run, so the IPv6-only cluster starts only in a soak run.
 #[test]
-fn single_stack_cluster() {
-    run("network::single_stack_cluster", IPV4, || Lab::up("ipv4", 1, 2));
+fn single_stack_cluster_exclusive() {
+    run("network::single_stack_cluster_exclusive", IPV4, || Lab::up("ipv4", 1, 2));
     if testkit::is_soak() {
-        run("network::single_stack_cluster", IPV6, || Lab::up("ipv6", 1, 2));
+        run("network::single_stack_cluster_exclusive", IPV6, || Lab::up("ipv6", 1, 2));
     }
 }
 

@@ -233,8 +233,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_request_fails_during_a_rollout_a_failover_and_a_crash() {
-        const NAME: &str = "no_request_fails_during_a_rollout_a_failover_and_a_crash";
+    fn no_request_fails_during_a_rollout_a_failover_and_a_crash_exclusive() {
+        const NAME: &str = "no_request_fails_during_a_rollout_a_failover_and_a_crash_exclusive";
         if !testkit::wanted(NAME) {
             return;
         }

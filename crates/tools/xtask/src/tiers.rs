@@ -1,7 +1,7 @@
 //! Assigns every test to one stage of the gate, to the long tier, or to the soak.
 //!
 //! The sets are nextest filtersets. The last stage of the gate takes whatever no other set names, so no test is left out.
-//! Time limits and retries are in `.config/nextest.toml`.
+//! Time limits and retries are in `.config/nextest.toml`. A long test that needs the machine alone ends in `_exclusive`.
 
 /// The tests that compare a generated file with its source, and need no cluster.
 const GENERATED: &str = "binary_id(protos::it) | (package(balsa) & test(/^reference::/)) \
@@ -124,7 +124,7 @@ pub(crate) fn long() -> Stage {
 
 /// Every test, for a filter or a soak.
 pub(crate) fn any() -> Stage {
-    Stage { name: "tests", takes: "at most two at a time", profile: "long", filterset: None }
+    Stage { name: "tests", takes: "one at a time", profile: "selected", filterset: None }
 }
 
 fn all_checks() -> String {

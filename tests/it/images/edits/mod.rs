@@ -87,8 +87,8 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 #[test]
-fn a_sample_of_edits_leaves_no_project_worse() {
-    check_on_clusters("a_sample_of_edits_leaves_no_project_worse", [2, 3], 6);
+fn a_sample_of_edits_leaves_no_project_worse_exclusive() {
+    check_on_clusters("a_sample_of_edits_leaves_no_project_worse_exclusive", [2, 3], 6);
 }
 
 #[test]

@@ -60,8 +60,8 @@ fn after_an_upgrade() {
 }
 
 #[test]
-fn during_an_upgrade() {
-    const NAME: &str = "network::encrypted::during_an_upgrade";
+fn during_an_upgrade_exclusive() {
+    const NAME: &str = "network::encrypted::during_an_upgrade_exclusive";
     run(NAME, &[scenarios![switch::each_member_is_upgraded_under_load]], || {
         let old = crate::upgrade::older_binary(NAME)?;
         Lab::up_by("dual", 3, 3, |flags| Cluster::up_by(&old, &[flags, &["--encrypt-network"]].concat()))

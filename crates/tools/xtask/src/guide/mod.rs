@@ -137,8 +137,8 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
 }
 
 #[test]
-fn the_deployment_guide_and_runbooks_work() {
-    on_hosts("the_deployment_guide_and_runbooks_work", check);
+fn the_deployment_guide_and_runbooks_work_exclusive() {
+    on_hosts("the_deployment_guide_and_runbooks_work_exclusive", check);
 }
 
 /// Gives `check` a directory and a switch, and removes the hosts that it boots.
