@@ -1,7 +1,7 @@
 //! `cargo xtask lint`: runs clippy and fails on every warning in a file that `.ci/older-files` does not list.
 
 use crate::setup::{self, Purpose};
-use crate::{build_cache, cargo, root, target_dir};
+use crate::{MINUTES, build_cache, cargo, root, target_dir};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ pub(crate) fn run() -> Result<()> {
     if let Some(missing) = older.iter().find(|path| !root().join(path).exists()) {
         bail!("{OLDER_FILES} lists {missing}, which does not exist: update the entry if the file moved, or remove it");
     }
-    eprintln!("== clippy (about 12 min the first time on 2 cores, up to 3 min after a change)");
+    eprintln!("== clippy ({MINUTES})");
     let mut command = cargo(&setup);
     command.args(["clippy", "--workspace", "--all-targets", "--locked", "--message-format=json"]);
     // A lint that denies by default would stop the build in an exempt file.

@@ -135,6 +135,9 @@ libjemalloc-dev is installed. Packages and benchmarks compile their own of both.
 If ROCKSDB_LIB_DIR is set, the library in that directory is linked instead: the
 shared one, or the static one if ROCKSDB_STATIC is set.";
 
+/// The estimate for every long step, because the manual has the figures.
+pub(crate) const MINUTES: &str = "minutes; see \"Build times\" in docs/guides/getting-started.md";
+
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -209,8 +212,7 @@ pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()>
     let mut command = cargo(setup);
     command.args(["build", "--release", "--workspace", "--locked"]);
     command.args(names.iter().flat_map(|name| ["--bin", name]));
-    let takes = "about 40 min the first time on 2 cores, seconds after";
-    build_cache::guarded(&target_dir().join("release"), || step("the release build", takes, &mut command))
+    build_cache::guarded(&target_dir().join("release"), || step("the release build", MINUTES, &mut command))
 }
 
 /// Builds only these binaries of the test build, and their dependencies exactly as the tests need them.
@@ -219,6 +221,5 @@ pub(crate) fn build_test_binaries(setup: &setup::Setup, names: &[&str]) -> Resul
     // Cargo enables the features that development dependencies ask for only if a test or an example is selected.
     command.args(["build", "--workspace", "--locked", "--examples"]);
     command.args(names.iter().flat_map(|name| ["--bin", name]));
-    let takes = "about 15 min the first time on 2 cores, seconds after";
-    build_cache::guarded(&target_dir().join("debug"), || step("the test build", takes, &mut command))
+    build_cache::guarded(&target_dir().join("debug"), || step("the test build", MINUTES, &mut command))
 }

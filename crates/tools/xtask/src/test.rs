@@ -3,7 +3,7 @@
 use crate::scratch::Scratch;
 use crate::setup::{self, Purpose, Setup};
 use crate::tiers::{self, Stage};
-use crate::{HELP, build_binaries, build_cache, cargo, lint, older_versions, step, target_dir};
+use crate::{HELP, MINUTES, build_binaries, build_cache, cargo, lint, older_versions, step, target_dir};
 use anyhow::{Result, bail};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -155,8 +155,7 @@ impl Runner {
     fn build(&mut self, tier: Tier) -> Result<()> {
         let mut build = cargo(&self.setup);
         build.arg("build").args(TARGETS);
-        let takes = "20 to 40 min the first time on 2 cores, up to 4 min after a change";
-        build_cache::guarded(&target_dir().join("debug"), || step("the test build", takes, &mut build))?;
+        build_cache::guarded(&target_dir().join("debug"), || step("the test build", MINUTES, &mut build))?;
         let mut programs = target_dir().join("debug");
         if matches!(tier, Tier::Long | Tier::Soak) {
             self.set(older_versions::VARIABLE, older_versions::previous(&self.setup)?);

@@ -3,6 +3,8 @@
 //! The sets are nextest filtersets. The last stage of the gate takes whatever no other set names, so no test is left out.
 //! Time limits and retries are in `.config/nextest.toml`. A long test that needs the machine alone ends in `_exclusive`.
 
+use crate::MINUTES;
+
 /// The tests that compare a generated file with its source, and need no cluster.
 const GENERATED: &str = "binary_id(protos::it) | (package(balsa) & test(/^reference::/)) \
     | (package(member) & test(/^reference::/)) | test(=house::the_crate_graph_is_as_written)";
@@ -105,18 +107,18 @@ pub(crate) fn checks(has_clusters: bool) -> Stage {
 
 pub(crate) fn logic() -> Stage {
     let filterset = Some(format!("not ({DAEMONS} | {} | {} | {SOAK})", all_checks(), all_long()));
-    Stage { name: "logic tests", takes: "3 min", profile: "logic", filterset }
+    Stage { name: "logic tests", takes: MINUTES, profile: "logic", filterset }
 }
 
 pub(crate) fn clusters() -> Stage {
     let filterset = Some(format!("({DAEMONS}) - ({} | {} | {SOAK})", all_checks(), all_long()));
-    Stage { name: "cluster tests", takes: "about 10 min", profile: "default", filterset }
+    Stage { name: "cluster tests", takes: MINUTES, profile: "default", filterset }
 }
 
 pub(crate) fn long() -> Stage {
     Stage {
         name: "the long tier",
-        takes: "about 47 min",
+        takes: MINUTES,
         profile: "long",
         filterset: Some(format!("({}) - ({SOAK})", all_long())),
     }
