@@ -75,7 +75,7 @@ fn remedy(level: u32, members: &[Member]) -> String {
     }
     format!(
         "{start}. It waits for {}: start version {} there, or run `balsa members remove NAME` for a master that is \
-         permanently lost",
+         permanently lost. If a master already runs this version, delete the file `level-hold` in its data directory",
         old.join(", "),
         env!("CARGO_PKG_VERSION")
     )
@@ -93,6 +93,7 @@ mod tests {
     fn the_remedy_names_only_the_masters_that_hold_the_level_back() {
         let why = remedy(2, &[member("a", 7), member("b", 2), member("c", 6)]);
         assert!(why.contains("at feature level 2") && why.contains("It waits for b: start version"), "{why}");
+        assert!(why.contains("delete the file `level-hold`"), "{why}");
     }
 
     #[test]
