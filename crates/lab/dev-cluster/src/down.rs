@@ -137,7 +137,7 @@ fn end_containers(pods: &Path) -> Result<()> {
             .collect()
     };
     for container in children(pods).iter().flat_map(|pod| children(pod)) {
-        if let Some(runtime::shim::ShimState::Running { shim, pid, .. }) = runtime::shim::read_state(&container) {
+        if let Some(runtime::shim::ShimState::Running { shim, pid, .. }) = runtime::shim::read_state(&container)? {
             if pid.is_alive()
                 && let Err(error) = nix::sys::signal::killpg(Pid::from_raw(pid.pid), Signal::SIGKILL)
                 && error != nix::errno::Errno::ESRCH

@@ -53,7 +53,7 @@ fn save<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
 }
 
 /// `None` if the record is absent, or if a power failure has left it incomplete.
-fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, Error> {
+pub(crate) fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, Error> {
     match std::fs::read(path) {
         Ok(bytes) => crate::unsynced_record(&bytes).map_err(Error::io("reading", path)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -92,7 +92,12 @@ impl ProcessRuntime {
         for process in host_os::processes::all()? {
             let shim = ProcessId::of(process.id.unsigned_abs());
             let [_, verb, dir] = &shim.command()[..] else { continue };
-            let is_recorded = || matches!(read_state(dir.as_ref()), Some(ShimState::Running { shim: own, .. }) if own.pid == shim.pid);
+            let is_recorded = || match read_state(dir.as_ref()) {
+                Ok(Some(ShimState::Running { shim: own, .. })) => own.pid == shim.pid,
+                Ok(_) => false,
+                // An unreadable record is no proof that the container has none.
+                Err(_) => true,
+            };
             if verb == "process-shim" && Path::new(dir).starts_with(self.dir.join("pods")) && !is_recorded() {
                 // The shim first, so that it writes no state into the new directory.
                 let children = shim.children();
@@ -113,15 +118,15 @@ impl ProcessRuntime {
         self.sandbox_dir(sandbox).join(id)
     }
 
-    fn state(&self, dir: &Path) -> ContainerState {
-        match read_state(dir) {
+    fn state(&self, dir: &Path) -> Result<ContainerState, Error> {
+        Ok(match read_state(dir)? {
             Some(ShimState::Exited { started, finished, code, reason }) => ended(started, finished, code, reason),
             Some(ShimState::Running { shim, pid, started }) => {
                 // The shim reports the end; if it was killed, its container is as good as ended.
                 if shim.is_alive() || pid.is_alive() {
                     ContainerState::Running { started }
                 } else {
-                    match read_state(dir) {
+                    match read_state(dir)? {
                         Some(ShimState::Exited { started, finished, code, reason }) => {
                             ended(started, finished, code, reason)
                         }
@@ -130,7 +135,7 @@ impl ProcessRuntime {
                 }
             }
             None => ContainerState::Created,
-        }
+        })
     }
 
     fn containers(&self, sandbox: &Path) -> Result<Vec<ContainerInfo>, Error> {
@@ -139,17 +144,17 @@ impl ProcessRuntime {
             let Some(SavedContainer { name, attempt, image, .. }) = load(&dir.join("container.json"))? else {
                 continue;
             };
-            let (id, state) = (name_of(&dir), self.state(&dir));
+            let (id, state) = (name_of(&dir), self.state(&dir)?);
             containers.push(ContainerInfo { id, name, attempt, image, image_id: String::new(), state });
         }
         Ok(containers)
     }
 
     /// The processes of a container: the shim and the leader of its group.
-    fn pids(&self, id: &str) -> Option<(ProcessId, ProcessId)> {
+    fn pids(&self, id: &str) -> Result<Option<(ProcessId, ProcessId)>, Error> {
         match read_state(&self.container_dir(id))? {
-            ShimState::Running { shim, pid, .. } => Some((shim, pid)),
-            ShimState::Exited { .. } => None,
+            Some(ShimState::Running { shim, pid, .. }) => Ok(Some((shim, pid))),
+            Some(ShimState::Exited { .. }) | None => Ok(None),
         }
     }
 
@@ -157,7 +162,7 @@ impl ProcessRuntime {
         let deadline = tokio::time::Instant::now() + patience;
         loop {
             match self.state(&self.container_dir(id)) {
-                ContainerState::Exited { .. } => return true,
+                Ok(ContainerState::Exited { .. }) => return true,
                 _ if tokio::time::Instant::now() >= deadline => return false,
                 _ => tokio::time::sleep(POLL).await,
             }
@@ -298,13 +303,13 @@ impl Runtime for ProcessRuntime {
         // The shim outlives this process; while we live, somebody must reap it.
         std::thread::spawn(move || drop(child.wait()));
         let deadline = tokio::time::Instant::now() + SHIM_START_MAX;
-        while read_state(&dir).is_none() {
+        while read_state(&dir)?.is_none() {
             if tokio::time::Instant::now() >= deadline {
                 return Err(Error::Failed("the container's shim did not start".into()));
             }
             tokio::time::sleep(POLL).await;
         }
-        match read_state(&dir) {
+        match read_state(&dir)? {
             Some(ShimState::Exited { reason, .. }) if reason == "StartError" => {
                 let log = std::fs::read_to_string(pod.log_dir.join(&spec.log_file)).unwrap_or_default();
                 let why = log
@@ -319,7 +324,7 @@ impl Runtime for ProcessRuntime {
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Error> {
-        let Some((shim, pid)) = self.pids(id) else { return Ok(()) };
+        let Some((shim, pid)) = self.pids(id)? else { return Ok(()) };
         // Since the machine was started anew, those numbers may be anybody's.
         if !shim.is_alive() && !pid.is_alive() {
             return Ok(());
@@ -348,6 +353,8 @@ impl Runtime for ProcessRuntime {
 
     async fn remove_container(&self, id: &str) -> Result<(), Error> {
         let dir = self.container_dir(id);
+        // An unreadable state can name a process that still runs.
+        read_state(&dir)?;
         match crate::tree::remove(&dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("removing", &dir)(error)),
             _ => Ok(()),
@@ -438,5 +445,18 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("pods/a-0/sandbox.json")).unwrap();
         runtime.list().await.unwrap_err();
         runtime.remove_sandbox("a-0").await.unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn a_container_whose_state_cannot_be_parsed_is_not_stopped_or_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = ProcessRuntime::new(dir.path().into(), "shim".into(), String::new());
+        let state = runtime.container_dir("a-0.c.0").join("state.json");
+        std::fs::create_dir_all(state.parent().unwrap()).unwrap();
+        std::fs::write(&state, r#"{"Future": {}}"#).unwrap();
+        let error = runtime.stop_container("a-0.c.0", Duration::ZERO).await.unwrap_err();
+        assert!(error.to_string().contains("state.json"), "{error}");
+        runtime.remove_container("a-0.c.0").await.unwrap_err();
+        assert!(state.exists());
     }
 }

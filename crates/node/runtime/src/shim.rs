@@ -43,8 +43,9 @@ fn write_state(dir: &Path, state: &ShimState) -> std::io::Result<()> {
     files::replace(&dir.join("state.json"), serde_json::to_vec(state)?)
 }
 
-pub fn read_state(dir: &Path) -> Option<ShimState> {
-    serde_json::from_slice(&std::fs::read(dir.join("state.json")).ok()?).ok()
+/// `None` if the shim has not written its state yet, or a power failure has torn the file.
+pub fn read_state(dir: &Path) -> Result<Option<ShimState>, crate::Error> {
+    crate::process::load(&dir.join("state.json"))
 }
 
 /// Runs the shim in `dir` to the end of its command. Called by the binary's hidden verb.
