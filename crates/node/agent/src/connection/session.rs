@@ -97,7 +97,11 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
                 candidates.record_failure(&master, n_failures > 1);
                 tracing::debug!(%master, %error, "failed to open a session");
                 if warn_at.take_if(|at| Instant::now() >= *at).is_some() {
-                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
+                    if error.code() == tonic::Code::FailedPrecondition {
+                        tracing::warn!(reason = error.message(), "a master rejects this worker");
+                    } else {
+                        tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
+                    }
                 }
             }
         }
