@@ -146,8 +146,15 @@ impl Mover {
         let groups = Group::all(running, view);
         let mut context = Context { view, now, model: &mut self.model, groups: &groups, round: Round::default() };
         for (copy, why) in unreadable.iter().filter(|(copy, _)| !self.reported.contains(&copy.header.revision)) {
-            let message = format!("No volume of namespace {} is moved or released: {why}", namespace_of(copy));
-            context.tell(copy, Event::warning("MoveUnreadable", message));
+            let message = format!(
+                "No volume of namespace {} is moved or released: PersistentVolume {}: {why}",
+                namespace_of(copy),
+                copy.key.name
+            );
+            let claim = copy.view::<PersistentVolume>().spec().claim_ref().name();
+            let claim = view.get(&Key::new(registry::PERSISTENT_VOLUME_CLAIM, namespace_of(copy), claim));
+            // The users of a namespace do not see the Events of a PersistentVolume.
+            context.tell(claim.unwrap_or(copy), Event::warning("MoveUnreadable", message));
         }
         self.reported = unreadable.iter().map(|(copy, _)| copy.header.revision).collect();
         for group in &groups {

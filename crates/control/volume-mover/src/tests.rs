@@ -207,7 +207,8 @@ fn an_unreadable_record_keeps_the_holds_of_its_group() {
     let with_record = |record: String| json!({"metadata": {"annotations": {volume_moves::RECORD: record}}});
     cluster.put(VOLUME, &name, with_record(json!(moving).to_string().replace("nStops", "stops")));
     let round = cluster.mover.round(&cluster.view(), cluster.now);
-    assert_eq!(Vec::from_iter(round.actions.iter().map(Action::kind)), [registry::EVENT]);
+    let [Action::Create { kind: registry::EVENT, object }] = &round.actions[..] else { panic!("{:?}", round.actions) };
+    assert_eq!(object["involvedObject"]["kind"], "PersistentVolumeClaim");
     assert!(cluster.mover.round(&cluster.view(), cluster.now).actions.is_empty(), "it is reported once");
     cluster.settle();
     assert_eq!([cluster.place("data"), cluster.place("log")], [("a".into(), true), ("a".into(), true)]);
