@@ -30,31 +30,33 @@ impl Registry {
         Some((PushAddresses::normalized(address.as_str()), scope))
     }
 
-    fn address_change(&self, call: &Call, namespace: &str, view: &View) -> Option<Op> {
-        let (address, scope) = self.address_of(call, view)?;
+    fn address_change(&self, call: &Call, namespace: &str, view: &View) -> Result<Option<Op>, Error> {
+        let Some((address, scope)) = self.address_of(call, view) else { return Ok(None) };
         let key = PushAddresses::key(namespace);
         let old = view.get(&key);
-        let mut addresses = old.and_then(|old| old.decode::<PushAddresses>().ok()).unwrap_or_default().addresses;
+        let stored = old.map(|old| old.decode::<PushAddresses>()).transpose();
+        let stored = stored.map_err(|error| Error::Internal(format!("cannot read {key}: {error}")))?;
+        let mut addresses = stored.unwrap_or_default().addresses;
         let is_due = addresses.get(&address).map_or(addresses.len() < ADDRESSES_MAX, |known| *known < scope);
         if !is_due {
-            return None;
+            return Ok(None);
         }
         addresses.insert(address, scope);
         let metadata = json!({"name": key.name, "namespace": key.namespace});
         let object = objects::record::encode(&json!({"metadata": metadata, "addresses": addresses}));
-        Some(match old {
+        Ok(Some(match old {
             Some(old) => Op::Update { key, assumed: old.header.revision, object },
             None => Op::Create { key, object },
-        })
+        }))
     }
 
     pub(super) async fn record_address(&self, call: &Call, namespace: &str) -> Result<(), Error> {
         // A recorded address is never removed, so the local state is enough for this.
-        if self.address_change(call, namespace, &self.front.store.view()).is_none() {
+        if self.address_change(call, namespace, &self.front.store.view())?.is_none() {
             return Ok(());
         }
         self.transact(FirstRead::Local, |view| {
-            let ops = Vec::from_iter(self.address_change(call, namespace, view));
+            let ops = Vec::from_iter(self.address_change(call, namespace, view)?);
             let checks = vec![Check::NamespaceActive(namespace.into())];
             Ok((Txn { ops, checks, stamp: self.front.now(), ..Txn::default() }, ()))
         })

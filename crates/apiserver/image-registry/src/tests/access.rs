@@ -83,6 +83,16 @@ fn only_an_address_of_the_master_names_an_image() {
 }
 
 #[test]
+fn a_push_does_not_replace_addresses_that_cannot_be_read() {
+    let cluster = Cluster::new(1, LIMITS);
+    let key = cluster.create(registry::IMAGE_RECORD, "b", "addresses", json!({"addresses": {"old.test": "Future"}}));
+    let client = Client { header: Some(("host", "m.test")), ..cluster.at(1) };
+    client.upload("b/web", "x");
+    client.put("b/web", "1", &manifest(&["x"])).is(500, "cannot read");
+    assert_eq!(cluster.front.store.view().get(&key).unwrap().value()["addresses"], json!({"old.test": "Future"}));
+}
+
+#[test]
 fn a_pushed_name_needs_the_same_grant() {
     let cluster = Cluster::new(1, LIMITS);
     Client { header: Some(("host", "m.test:6443")), ..cluster.at(1) }.push("a/web", "1", &["x"]);
