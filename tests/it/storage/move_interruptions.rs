@@ -215,6 +215,15 @@ impl Bench<'_> {
         });
     }
 
+    /// The crash removes the worker's mounts, and the kernel keeps its boot ID.
+    fn crash_the_writers_host(&self) {
+        eventually("a synced write", || !self.synced.lock().unwrap().is_empty());
+        let node = node_of(self.cluster, "local");
+        let position = usize::from(node == WORKERS[1]);
+        self.interrupt(Interruption::Crash(End::Source), |_| position, || {});
+        self.check_writer(&node);
+    }
+
     fn run(&self, case: Case, rng: &mut stdx::Rng) {
         let cluster = self.cluster;
         let source = usize::from(node_of(cluster, "local") == WORKERS[1]);
@@ -293,6 +302,7 @@ fn a_sample_of_interrupted_moves_passes() {
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| bench.watch(&handle, &is_over));
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            bench.crash_the_writers_host();
             (0..n_cases).for_each(|_| bench.run(cases.swap_remove(rng.below(cases.len() as u64) as usize), &mut rng));
         }));
         is_over.store(true, Ordering::Relaxed);

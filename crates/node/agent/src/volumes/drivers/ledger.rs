@@ -50,11 +50,41 @@ impl Ledger {
         runtime::files::replace_durably(&data.join(FILE), serde_json::to_vec(self)?)
     }
 
+    /// Marks the publications whose mounts are gone as incomplete, so that they are repeated. A host can lose its mounts
+    /// and keep its boot ID, as in `systemctl soft-reboot` and `balsa dev crash`.
+    pub(super) fn withdraw_unmounted(&mut self, is_mounted: impl Fn(&Path) -> bool) {
+        for publication in self.publications.iter_mut().filter(|one| !is_mounted(&one.path)) {
+            publication.completed_in = None;
+        }
+    }
+
     pub(super) fn publication(&self, user: &(String, String)) -> Option<&Publication> {
         self.publications.iter().find(|publication| publication.user == *user)
     }
 
     pub(super) fn is_published(&self, volume: &VolumeId) -> bool {
         self.publications.iter().any(|publication| publication.volume == *volume)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_publication_that_is_still_mounted_stays_complete() {
+        let publication = |path: &str| Publication {
+            volume: VolumeId::default(),
+            user: Default::default(),
+            path: path.into(),
+            completed_in: Some("this boot".into()),
+            is_repeated: false,
+        };
+        let mut ledger = Ledger { stages: Vec::new(), publications: vec![publication("kept"), publication("gone")] };
+        ledger.withdraw_unmounted(|path| path == "kept");
+        assert_eq!(
+            ledger.publications,
+            [publication("kept"), Publication { completed_in: None, ..publication("gone") }]
+        );
     }
 }

@@ -68,10 +68,17 @@ impl Mounts {
         {
             tracing::warn!(%error, path = %root.display(), "cannot prepare the directory for CSI drivers");
         }
+        let root = root.canonicalize().unwrap_or(root);
+        let mut ledger = Ledger::load(&options.dir);
+        if let Ok(ledger) = &mut ledger {
+            // If the table cannot be read, each volume is published again, which a driver must tolerate.
+            let table = runtime::mounts::Table::read();
+            ledger.withdraw_unmounted(|path| table.as_ref().is_ok_and(|table| table.at(&root.join(path)).is_some()));
+        }
         Mounts {
-            root: root.canonicalize().unwrap_or(root),
+            root,
             data: options.dir.clone(),
-            ledger: Mutex::new(Ledger::load(&options.dir)),
+            ledger: Mutex::new(ledger),
             asked: Mutex::default(),
             asking: Notify::new(),
             released: watch::Sender::default(),
