@@ -125,7 +125,11 @@ pub(crate) async fn try_pod(front: &Front, sender: Sender, asked: TryPodRequest)
         return Ok(response);
     }
     let (view, name) = (front.store.view(), Pod::of(&pod).spec().containers().first().unwrap_or_default().image());
-    let built_in = if is_built_in(name) { Some(name.into()) } else { by_pushed_name(name, &asked.namespace, &view) };
+    let built_in = if is_built_in(name) {
+        Some(name.into())
+    } else {
+        by_pushed_name(name, &asked.namespace, &view).map_err(|error| Status::internal(error.to_string()))?
+    };
     response.image = Some(if let Some(name) = built_in {
         check_grant(Pod::of(&pod), name, &view)
     } else if let Some(node) = choose_node(Pod::of(&pod), name, &asked.node, &view) {

@@ -51,18 +51,38 @@ impl PushAddresses {
     }
 }
 
+/// It is unknown whether a name refers to the built-in registry.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {key}: {why}")]
+pub struct UnreadableAddresses {
+    key: Key,
+    why: String,
+    /// The image's name under `DOMAIN`, if it does refer to it.
+    pub possible_name: String,
+}
+
 /// The name under `DOMAIN` of an image that was pushed as `image`, for a pod of `namespace`.
-pub fn by_pushed_name(image: &str, namespace: &str, objects: &dyn Objects) -> Option<String> {
-    let (address, path) = image.split_once('/')?;
-    let (owner, _) = path.split_once('/')?;
+pub fn by_pushed_name(
+    image: &str,
+    namespace: &str,
+    objects: &dyn Objects,
+) -> Result<Option<String>, Box<UnreadableAddresses>> {
+    let Some((address, path)) = image.split_once('/') else { return Ok(None) };
+    let Some((owner, _)) = path.split_once('/') else { return Ok(None) };
     // Any other first component is a user of Docker Hub.
     if !address.contains(['.', ':']) && address != "localhost" {
-        return None;
+        return Ok(None);
     }
-    let record = objects.get(&PushAddresses::key(owner))?;
-    let known = record.derived(|| record.decode::<PushAddresses>().unwrap_or_default());
-    let scope = *known.addresses.get(&PushAddresses::normalized(address))?;
-    if scope == AddressScope::Cluster || owner == namespace { Some(format!("{DOMAIN}/{path}")) } else { None }
+    let key = PushAddresses::key(owner);
+    let Some(record) = objects.get(&key) else { return Ok(None) };
+    let name = || format!("{DOMAIN}/{path}");
+    match &*record.derived(|| record.decode::<PushAddresses>()) {
+        Ok(known) => {
+            let scope = known.addresses.get(&PushAddresses::normalized(address));
+            Ok(scope.filter(|scope| **scope == AddressScope::Cluster || owner == namespace).map(|_| name()))
+        }
+        Err(why) => Err(Box::new(UnreadableAddresses { key, why: why.to_string(), possible_name: name() })),
+    }
 }
 
 /// Whether a host name is `DOMAIN` or below it. Such a name must not reach a DNS server outside the cluster.

@@ -18,7 +18,12 @@ const NAMES: [(&str, &str); 4] = [
 
 /// `json` is `pod` as its worker would get it.
 pub(crate) fn resolved(json: Bytes, pod: Pod, view: &View) -> Bytes {
-    let resolve = |image: &str| by_pushed_name(image, pod.namespace(), view);
+    let resolve = |image: &str| {
+        by_pushed_name(image, pod.namespace(), view).unwrap_or_else(|error| {
+            tracing::error!(%error, image, "the worker gets the image's name unchanged");
+            None
+        })
+    };
     let of_volumes = pod.spec().volumes().iter().map(|volume| volume.image().reference());
     let mut images = pod.spec().all_containers().map(|container| container.image()).chain(of_volumes);
     if images.all(|image| resolve(image).is_none()) {

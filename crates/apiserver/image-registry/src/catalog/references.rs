@@ -16,13 +16,25 @@ const NAME_BYTES_MAX: usize = 255 + 129 + 72;
 /// One of the objects that use each image.
 pub(crate) type Users = BTreeMap<Repository, BTreeMap<Reference, Key>>;
 
+/// The images that an object certainly uses. Only these permit a pull.
 pub(crate) fn images_in(record: &Record, view: &View) -> impl Iterator<Item = Image> + use<> {
+    named_images(record, &|text| by_pushed_name(text, &record.key.namespace, view).ok().flatten())
+}
+
+/// The images that an object may use. None of these is collected.
+fn possible_images_in(record: &Record, view: &View) -> impl Iterator<Item = Image> + use<> {
+    named_images(record, &|text| {
+        by_pushed_name(text, &record.key.namespace, view).unwrap_or_else(|unreadable| Some(unreadable.possible_name))
+    })
+}
+
+fn named_images(record: &Record, resolve: &dyn Fn(&str) -> Option<String>) -> impl Iterator<Item = Image> + use<> {
     let mut images = Vec::new();
     record.view::<Json>().each_string(&mut |text| {
         if text.contains(DOMAIN) {
             images.extend(images_in_text(text));
         } else if text.len() <= NAME_BYTES_MAX
-            && let Some(name) = by_pushed_name(text, &record.key.namespace, view)
+            && let Some(name) = resolve(text)
         {
             images.extend(name.parse::<Image>());
         }
@@ -50,7 +62,7 @@ pub(crate) fn users(view: &View, is_wanted: impl Fn(&Repository) -> bool) -> Use
     let mut users = Users::new();
     let records =
         kinds.flat_map(|kind| view.list(kind, "", None)).chain(view.state().records_after(Some(&first_custom)));
-    let named = records.flat_map(|record| images_in(record, view).map(move |image| (record, image)));
+    let named = records.flat_map(|record| possible_images_in(record, view).map(move |image| (record, image)));
     let kept = view.list(registry::SECRET, "", None).flat_map(|record| {
         images_in_text(record.annotation(KEPT_IMAGES).unwrap_or("")).map(move |image| (record, image))
     });

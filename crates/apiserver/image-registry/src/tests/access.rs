@@ -76,7 +76,7 @@ fn only_an_address_of_the_master_names_an_image() {
     let view = cluster.front.store.view();
     let users = |address: &str| {
         let name = format!("{address}/b/web:1");
-        ["a", "b"].map(|namespace| objects::images::by_pushed_name(&name, namespace, &view).is_some())
+        ["a", "b"].map(|namespace| objects::images::by_pushed_name(&name, namespace, &view).unwrap().is_some())
     };
     assert_eq!(["m.test:6443", "[fd00::1]:6443", "m.test:443"].map(users), [[true; 2]; 3]);
     assert_eq!(["m.test:5000", "docker.io"].map(users), [[false, true], [false; 2]]);

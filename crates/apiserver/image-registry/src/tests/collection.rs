@@ -98,3 +98,17 @@ fn a_secret_and_a_pushed_name_keep_an_image() {
     assert_eq!(["1", "2", "3"].map(|layer| client.layer("GET", "a/web", layer).code), [200, 200, 404]);
     client.send("GET", "_balsa/images?namespace=a", "").is(200, "release").is(200, "old");
 }
+
+#[test]
+fn a_pushed_name_keeps_its_image_while_the_addresses_cannot_be_read() {
+    let cluster = Cluster::new(1, LIMITS);
+    let client = cluster.at(1);
+    let [used, _, _] = ["used", "unused", "tagged"].map(|layer| client.push("a/web", "latest", &[layer]));
+    cluster.create(registry::IMAGE_RECORD, "a", "addresses", json!({"addresses": {"m.test": "Future"}}));
+    let spec = json!({"nodeName": "w", "containers": [{"image": format!("m.test/a/web@{used}")}]});
+    cluster.create(registry::POD, "a", "p", json!({"spec": spec}));
+    client.prune();
+    assert_eq!(cluster.files(1), ["tagged", "used"]);
+    let pull = crate::access::authorize_node(&cluster.front.store.view(), "w", None, &"a/web".parse().unwrap());
+    assert!(pull.unwrap_err().to_string().contains("no pod on node w uses"));
+}
