@@ -134,9 +134,6 @@
   - 'body\S*\.spec\.extra\.authentication\.kubernetes\.io/credential-id: '
   - '\| discovery \| body\.resources\.\w+\.storageVersionHash: '
 - ground: deliberate
-  reason: The default toleration of `not-ready` and `unreachable` is 3 s
-  matches: ['tolerations\.tolerationSeconds: 300 != 3$']
-- ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
   - '[tT]emplates?\.metadata\.ownerReferences\.\w+: "" != absent$'

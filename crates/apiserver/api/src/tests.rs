@@ -147,7 +147,7 @@ fn a_created_pod_is_defaulted_and_admitted() {
     assert_eq!(pod.text("spec.serviceAccountName"), "default");
     assert_eq!(pod.text("status.phase"), "Pending");
     assert_eq!(pod.items("spec.tolerations").len(), 2);
-    assert_eq!(pod.at("spec.tolerations")[0].at("tolerationSeconds"), 3);
+    assert_eq!(pod.at("spec.tolerations")[0].at("tolerationSeconds"), 300);
     assert_eq!(pod.text("metadata.creationTimestamp"), "2023-11-14T22:13:20Z");
     assert_eq!(pod.text("metadata.resourceVersion"), "2");
 }

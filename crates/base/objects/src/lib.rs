@@ -24,6 +24,7 @@ pub mod key;
 pub mod kinds;
 pub mod meaning;
 pub mod needs;
+pub mod node_failure;
 pub mod passes;
 pub mod patch;
 pub mod quantity;

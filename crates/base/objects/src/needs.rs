@@ -171,8 +171,13 @@ impl NodeChoice {
     }
 }
 
+/// A toleration of 0 s would get a pod placed on a node only to be evicted from it.
+pub fn lets_a_pod_stay(toleration: crate::views::Toleration) -> bool {
+    toleration.toleration_seconds().is_none_or(|seconds| seconds > 0)
+}
+
 pub fn tolerates(spec: PodSpec, taint: crate::views::Taint) -> bool {
-    spec.tolerations().iter().any(|one| {
+    spec.tolerations().iter().filter(|one| lets_a_pod_stay(*one)).any(|one| {
         ["", taint.effect()].contains(&one.effect())
             && ["", taint.key()].contains(&one.key())
             && (one.operator() == "Exists" || one.value() == taint.value())

@@ -8,6 +8,7 @@ mod bursts;
 mod daemon_sets;
 mod deployments;
 mod events;
+mod evictions;
 mod garbage;
 mod namespaces;
 mod nodes;

@@ -199,7 +199,12 @@ impl PodInfo {
             requests: sizes.node_requests(),
             scored: resources::scored(&sizes),
             host_ports: host_ports(spec),
-            tolerations: spec.tolerations().iter().map(toleration).collect(),
+            tolerations: spec
+                .tolerations()
+                .iter()
+                .filter(|one| objects::needs::lets_a_pod_stay(*one))
+                .map(toleration)
+                .collect(),
             node_choice: NodeChoice::of(spec),
             features: features::needed(pod, view),
             node_preferences: node

@@ -6,17 +6,13 @@ pub(crate) mod label_keys;
 pub(crate) mod move_requests;
 pub(crate) mod pod_security;
 pub mod quota;
+pub(crate) mod tolerations;
 
 use authz::{Attributes, Identity, Verdict};
 use objects::resources::sizes;
 use objects::views::{Pod, PriorityClass, ServiceAccount};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
-
-/// How long a pod stays bound to a node that is not ready or unreachable, unless it says otherwise.
-/// Kubernetes waits 300 s; nodes here are found dead within 4 s, so that a replacement runs in
-/// about ten.
-pub const DEFAULT_TOLERATION_S: i64 = 3;
 
 /// Namespaces that are there from the start and may not be deleted.
 pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
@@ -328,23 +324,8 @@ pub(crate) fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) ->
     admit_priority(pod, view)?;
     admit_runtime_class(pod, view)?;
     move_requests::tolerate_retirement(pod, view);
-    add_default_tolerations(pod);
+    tolerations::complete(pod, &Value::Null);
     Ok(())
-}
-
-pub(crate) fn add_default_tolerations(pod: &mut Value) {
-    for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-        let tolerated = pod.items("spec.tolerations").iter().any(|toleration| {
-            let matches_key = [key, ""].contains(&toleration.text("key"));
-            matches_key && ["NoExecute", ""].contains(&toleration.text("effect"))
-        });
-        if !tolerated {
-            let toleration = json!({
-                "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": DEFAULT_TOLERATION_S,
-            });
-            Pod::edit(pod).spec().tolerations().push(toleration);
-        }
-    }
 }
 
 /// The scheduler keeps a ReadWriteOncePod claim to one pod, but it does not see a pod that names its node.

@@ -3,6 +3,7 @@
 pub(crate) mod aggregation;
 pub(crate) mod defaults;
 pub(crate) mod definitions;
+pub(crate) mod eviction;
 pub(crate) mod extension_auth;
 pub(crate) mod fencing;
 pub(crate) mod garbage;

@@ -3,12 +3,11 @@
 //! Rules: kubernetes.io/docs/concepts/architecture/nodes and …/taint-and-toleration,
 //! …/cluster-administration/node-shutdown (out-of-service); the times are ours.
 
-use crate::workloads::replicaset::is_active;
+use super::eviction;
 use crate::{Context, Definition, Plan};
-use objects::kinds::lifecycle::is_evicted_by_taint;
 use objects::kinds::node::{Summary, condition};
-use objects::views::Pod;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
+use objects::node_failure::{NODE_NOT_READY as MARK, NOT_READY, UNREACHABLE};
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::{Event, View};
 use std::sync::Arc;
 
@@ -23,15 +22,10 @@ pub(crate) const CONTROLLER: Definition = Definition {
 
 /// A node that has not been heard for this long is not ready, unless many are late at once. Workers beat every second.
 pub const NOT_READY_AFTER_MS: i64 = objects::kinds::node::DEFAULT_TIMEOUT_MS;
-/// When more than this part of the nodes (and more than two) fall silent together, the fault is
-/// likelier ours: nothing is evicted.
-const SILENT_MAX_PERCENT: usize = 55;
 /// How often a silent node is looked at again.
 const SILENT_POLL_MS: i64 = 1_000;
 
 const COMPONENT: &str = "node-controller";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Conditions that keep new pods away while they hold, and their taints.
@@ -42,12 +36,6 @@ const PRESSURES: [(&str, &str); 5] = [
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
-
-/// On a Node: until this time its worker is being restarted, and its containers keep running. `balsa upgrade` sets it.
-const RESTARTING_UNTIL: &str = "balsa.dev/restarting-until";
-
-/// The reason of the `Ready` condition of a pod whose node is not ready.
-const MARK: &str = "NodeNotReady";
 
 fn node_of<'a>(pod: &Record, view: &'a View) -> Option<&'a Arc<Record>> {
     view.get(&Key::new(registry::NODE, "", pod.header.node_name.as_ref()?))
@@ -62,10 +50,6 @@ fn pod_if_affected(event: &Event, view: &View) -> Vec<Key> {
     let is_affected =
         |pod: &Record| node_of(pod, view).is_some_and(|node| !Summary::of(node).is_untroubled || may_be_marked(pod));
     Vec::from_iter(event.new.as_deref().is_some_and(is_affected).then(|| event.key.clone()))
-}
-
-fn is_silent(node: &Record, context: &Context) -> bool {
-    context.facts.silence.of(node, context.now) >= NOT_READY_AFTER_MS
 }
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -117,7 +101,7 @@ fn act_on_pods(
     plan: &mut Plan,
 ) {
     mark_pods(pods, ready == "True", context, plan);
-    evict(node, (ready, no_execute), pods, context, plan);
+    eviction::evict(node, ready, no_execute, pods, context, plan);
     let leaving = || pods.iter().filter(|pod| pod.header.deletion.is_some());
     let is_out_of_service =
         || node.value().items("spec.taints").iter().any(|taint| taint.text("key") == OUT_OF_SERVICE);
@@ -207,106 +191,4 @@ fn mark_pods(pods: &[&Arc<Record>], node_is_ready: bool, context: &Context, plan
         objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &Value::Null, Some(context.now));
         plan.update(record, pod);
     }
-}
-
-/// A longer toleration is looked at again after a day.
-const WAIT_MAX_MS: i64 = 86_400_000;
-
-/// How long a pod may stay under a NoExecute taint, in ms; `None` for ever.
-fn may_stay_ms(pod: &Value, taint: &Value) -> Option<i64> {
-    let tolerates = |toleration: &&Value| {
-        let (key, effect) = (toleration.text("key"), toleration.text("effect"));
-        let exists = toleration.text("operator") == "Exists";
-        (effect.is_empty() || effect == "NoExecute")
-            && ((key.is_empty() && exists) || key == taint.text("key"))
-            && (exists || toleration.text("value") == taint.text("value"))
-    };
-    let matching: Vec<&Value> = pod.items("spec.tolerations").iter().filter(tolerates).collect();
-    if matching.is_empty() {
-        return Some(0);
-    }
-    // The shortest of the bounded ones counts; without any, the pod stays.
-    matching.iter().filter_map(|t| t.at("tolerationSeconds").as_i64()).map(|s| s.max(0).saturating_mul(1000)).min()
-}
-
-/// When a pod came to its node. A time in the future is that of a wrong clock.
-fn arrived_at(pod: Pod, now: Timestamp) -> Option<Timestamp> {
-    let scheduled = pod.status().conditions().find("PodScheduled").last_transition_time();
-    let created = pod.metadata().creation_timestamp();
-    [scheduled, created].into_iter().flatten().filter(|at| *at <= now).max()
-}
-
-/// When a pod must leave because of a taint. Its toleration counts from when both were on the node.
-fn leaves_at(pod: &Value, taint: &Value, now: Timestamp) -> Option<Timestamp> {
-    let added = Timestamp::parse(taint.text("timeAdded")).unwrap_or(now);
-    match may_stay_ms(pod, taint)? {
-        0 => Some(added),
-        // The times have whole seconds: up to one of them may not have passed yet.
-        ms => Some(
-            arrived_at(Pod::of(pod), now).map_or(added, |arrived| arrived.max(added)).plus_ms(ms.saturating_add(999)),
-        ),
-    }
-}
-
-fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>], context: &Context, plan: &mut Plan) {
-    // A pod that was already terminating when its node was lost gets the condition too. Workers then reset its connections.
-    let is_draining = |pod: &Record| {
-        let is_finished = matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"));
-        ready == "Unknown" && pod.header.deletion.is_some() && !is_finished && !is_evicted_by_taint(pod.view::<Pod>())
-    };
-    let (mut taints, active) =
-        (Vec::from_iter(taints), || pods.iter().filter(|pod| is_active(pod) || is_draining(pod)));
-    let is_health = |taint: &Value| [UNREACHABLE, NOT_READY].contains(&taint.text("key"));
-    if active().next().is_some() && taints.iter().any(|taint| is_health(taint)) {
-        let census = context.facts.silence.census(node, context.view, context.now);
-        // A node's health is unknown if a previous leader marked it, or if it has reconnected but not yet sent a status.
-        let is_unsure = ready == "Unknown" && !is_silent(node, context);
-        let restart_end = node.annotation(RESTARTING_UNTIL).and_then(Timestamp::parse);
-        let is_restarting =
-            restart_end.is_some_and(|end| end > context.now && !crate::clock::is_future(end, context.now));
-        let are_most_silent = census.n_silent > 2 && census.n_silent * 100 > census.n_nodes * SILENT_MAX_PERCENT;
-        if is_unsure || is_restarting || are_most_silent || census.is_outage() {
-            // What a person asked for is still done.
-            taints.retain(|taint| !is_health(taint));
-        }
-    }
-    for pod_record in active().take_while(|_| !taints.is_empty()) {
-        let pod = pod_record.value();
-        // A pod on a local volume could not start anywhere else, so it waits for its node. An operator has replicas
-        // elsewhere, and may fail over only once the pod is deleted.
-        let is_pinned = is_active(pod_record)
-            && !has_operator(pod_record, context)
-            && objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
-        let applying = taints.iter().filter(|taint| !(is_pinned && is_health(taint)));
-        match applying.filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
-            None => {}
-            Some(at) if at > context.now => plan.wake_after(at.since_ms(context.now).min(WAIT_MAX_MS)),
-            Some(_) if pod_record.header.deletion.is_some() => {
-                plan.update(pod_record, disrupted(pod_record, pod, context.now).value());
-            }
-            Some(_) => {
-                plan.delete(&disrupted(pod_record, pod, context.now), None);
-                let message = format!("Marking for deletion Pod {}/{}", pod_record.key.namespace, pod_record.key.name);
-                let word = objects::Event::normal("TaintManagerEviction", message.as_str());
-                plan.tell(pod_record, "taint-eviction-controller", word, context);
-            }
-        }
-    }
-}
-
-/// Whether a custom resource controls the pod.
-fn has_operator(pod: &Record, context: &Context) -> bool {
-    let kind = pod.header.controller().and_then(|owner| crd::kind_named(context.view, &owner.api_version, &owner.kind));
-    kind.is_some_and(|kind| kind.id.is_custom())
-}
-
-/// The pod with the condition that tells why it is disrupted, at the same revision.
-fn disrupted(record: &Arc<Record>, mut pod: Value, now: Timestamp) -> Arc<Record> {
-    api::set_condition(
-        &mut pod,
-        json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
-            "message": "Taint manager: deleting due to NoExecute taint", "lastTransitionTime": now.rfc3339()}),
-    );
-    let sealed = Record::seal(record.key.clone(), record.header.revision, &record::encode(&pod));
-    sealed.map_or_else(|_| record.clone(), Arc::new)
 }

@@ -18,6 +18,8 @@ const LATE_MS: i64 = 2_000;
 const LATE_UNCOUNTED: i64 = 10;
 const EXTENSION_PER_NODE_MS: i64 = 25;
 const TIMEOUT_MAX_MS: i64 = 40_000;
+/// When more than this part of the nodes, and more than two, are silent, the masters are more likely at fault.
+const SILENT_MAX_PERCENT: usize = 55;
 
 /// Time that is added to `NOT_READY_AFTER_MS`.
 #[derive(Clone, Copy, Default)]
@@ -39,13 +41,19 @@ impl Extension {
 pub(crate) struct Census {
     at: Timestamp,
     pub(crate) n_nodes: usize,
-    pub(crate) n_silent: usize,
+    n_silent: usize,
+    /// The latest census in which no node could take a pod, or most were silent.
+    pub(crate) suspended_at: Option<Timestamp>,
     /// The latest census in which no node could take a pod.
     outage_at: Option<Timestamp>,
     extension: Extension,
 }
 
 impl Census {
+    pub(crate) fn are_most_silent(&self) -> bool {
+        self.n_silent > 2 && self.n_silent * 100 > self.n_nodes * SILENT_MAX_PERCENT
+    }
+
     /// Whether no node can take a pod, or none could until a moment ago.
     pub(crate) fn is_outage(&self) -> bool {
         self.outage_at.is_some_and(|at| (0..RECONNECT_MS).contains(&self.at.since_ms(at)))
@@ -112,7 +120,8 @@ impl Silence {
 
     fn count(&self, view: &View, now: Timestamp, last: Option<Census>) -> Census {
         let extension = last.map(|last| last.extension).unwrap_or_default();
-        let mut census = Census { at: now, n_nodes: 0, n_silent: 0, outage_at: Some(now), extension };
+        let suspended_at = last.and_then(|last| last.suspended_at);
+        let mut census = Census { at: now, n_nodes: 0, n_silent: 0, suspended_at, outage_at: Some(now), extension };
         let mut n_late = 0;
         for node in view.list(registry::NODE, "", None) {
             let (silent_ms, summary) = (self.of(node, now), Summary::of(node));
@@ -125,6 +134,9 @@ impl Silence {
             } else if summary.ready == "True" && !summary.is_cordoned {
                 census.outage_at = last.and_then(|last| last.outage_at);
             }
+        }
+        if census.outage_at == Some(now) || census.are_most_silent() {
+            census.suspended_at = Some(now);
         }
         Census { extension: extension.next(n_late, now), ..census }
     }

@@ -5,28 +5,37 @@ use expect_test::expect;
 use objects::kinds::node::condition;
 
 impl Cluster {
-    /// Nodes with one ready pod each. A single node gets an empty neighbour, to which its pod could move.
+    /// Nodes with one ready, stateless replica each. A single node gets an empty neighbour, to which its pod could move.
     fn with_pods(nodes: &[&str], tolerations: Value) -> Cluster {
         let mut cluster = Cluster::new();
+        // A terminating ReplicaSet keeps its pods, and creates none.
+        let metadata = json!({"namespace": "default", "name": "w", "uid": "w", "finalizers": ["example.com/keep"],
+            "deletionTimestamp": cluster.now.rfc3339()});
+        let set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": metadata,
+            "spec": {"selector": {"matchLabels": {"app": "w"}}}});
+        cluster.store(Key::new(registry::REPLICA_SET, "default", "w"), &set);
         if nodes.len() == 1 {
             cluster.node("spare");
         }
         for node in nodes {
             cluster.node(node);
+            let owner =
+                json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "w", "uid": "w", "controller": true});
+            let metadata = json!({"labels": {"app": "w"}, "ownerReferences": [owner]});
             cluster.pod(
                 &format!("on-{node}"),
-                json!({"spec": {"nodeName": node, "tolerations": tolerations}, "metadata": {"labels": {"app": "w"}}}),
+                json!({"spec": {"nodeName": node, "tolerations": tolerations}, "metadata": metadata}),
             );
         }
         cluster.run_pods().jump(100_000);
         cluster
     }
 
-    fn silence(&mut self, node: &str) {
+    pub(super) fn silence(&mut self, node: &str) {
         self.silent_ms.insert(node.into(), 1);
     }
 
-    fn heard_again(&mut self, node: &str) {
+    pub(super) fn heard_again(&mut self, node: &str) {
         self.silent_ms.insert(node.into(), 0);
         self.change(&Key::new(registry::NODE, "", node), |node| {
             api::set_condition(node, json!({"type": "Ready", "status": "True"}));
@@ -40,7 +49,7 @@ impl Cluster {
         node.items("spec.taints").iter().map(text).collect::<Vec<_>>().join(", ").replace("=:", ":")
     }
 
-    fn is_leaving(&self, pod: &str) -> bool {
+    pub(super) fn is_leaving(&self, pod: &str) -> bool {
         let pod = self.get(&Key::new(registry::POD, "default", pod));
         pod.is_none_or(|pod| !pod.at("metadata.deletionTimestamp").is_null())
     }
@@ -50,7 +59,7 @@ impl Cluster {
         condition(&pod, "Ready").to_string()
     }
 
-    fn taint(&mut self, node: &str, taint: Value) {
+    pub(super) fn taint(&mut self, node: &str, taint: Value) {
         self.change(&Key::new(registry::NODE, "", node), |node| {
             let mut taints = node.items("spec.taints").to_vec();
             taints.push(taint);
@@ -123,7 +132,6 @@ fn nodes_that_are_already_unreachable_do_not_extend_the_timeout() {
 
 #[test]
 fn its_pods_leave_when_their_tolerations_end() {
-    // Admission gave the pod 3 s for both taints.
     let mut cluster = Cluster::with_pods(&["a"], json!(null));
     cluster.silence("a");
     cluster.later(4_100);
@@ -338,20 +346,6 @@ fn a_new_node_has_a_full_window() {
 }
 
 #[test]
-fn replacements_of_evicted_pods_are_made_elsewhere() {
-    let mut cluster = Cluster::with_pods(&["a"], json!(null));
-    cluster.create(
-        registry::REPLICA_SET,
-        json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"replicas": 1,
-            "selector": {"matchLabels": {"app": "w"}}, "template": {"metadata": {"labels": {"app": "w"}},
-            "spec": {"containers": [{"name": "c", "image": "i:1"}]}}}}),
-    );
-    cluster.silence("a");
-    cluster.later(10_000);
-    assert_eq!(cluster.n(registry::POD), 2, "one leaving, one new");
-}
-
-#[test]
 fn leaving_pods_of_a_node_out_of_service_need_not_be_waited_for() {
     let mut cluster = Cluster::with_pods(&["a"], json!(null));
     cluster.silence("a");
@@ -437,7 +431,8 @@ fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
     cluster.run_pods().jump(100_000);
     assert!(!cluster.is_leaving("operated"));
     cluster.silence("a");
-    cluster.later(20_000);
+    assert!(!cluster.later(300_000).is_leaving("operated"));
+    cluster.later(10_000);
     assert_eq!([cluster.is_leaving("plain"), cluster.is_leaving("operated")], [false, true]);
 }
 

@@ -97,7 +97,6 @@ fn cut_off(annotations: Value) -> (Cluster, Value) {
     let uid = cluster.patch(&pod, json!({"spec": {"nodeName": "a"}})).run_all().field(&pod, "metadata.uid");
     cluster.silent_ms.insert("a".into(), 1);
     cluster.poll().later(60_000);
-    assert!(!cluster.field(&pod, "metadata.deletionTimestamp").is_null());
     (cluster, uid)
 }
 
@@ -105,7 +104,9 @@ fn cut_off(annotations: Value) -> (Cluster, Value) {
 fn a_pod_on_a_silent_node_is_replaced_only_when_the_node_is_out_of_service() {
     let (mut cluster, uid) = cut_off(json!({}));
     let pod = key(registry::POD, "w-0");
+    assert!(cluster.field(&pod, "metadata.deletionTimestamp").is_null());
     assert_eq!(cluster.jump(86_400_000).field(&pod, "metadata.uid"), uid);
+    assert!(!cluster.field(&pod, "metadata.deletionTimestamp").is_null());
     cluster.patch(
         &key(registry::NODE, "a"),
         json!({"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]}}),

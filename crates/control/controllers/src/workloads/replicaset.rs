@@ -7,7 +7,7 @@ use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
 use objects::views::{ConditionStatus, Pod, PodTemplateSpec};
-use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, node_failure, registry};
 use state::View;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -92,6 +92,7 @@ fn scale(
     plan: &mut Plan,
 ) -> Option<String> {
     let missing = set.at("spec.replicas").as_i64().unwrap_or(1).max(0) - active.len() as i64;
+    let missing = if missing > 0 { (missing - n_stopping_writers(record, context.view)).max(0) } else { missing };
     let wait_ms = crate::rejections::back_off(pods_of(context.view, record), context.now, plan);
     if missing > 0 && wait_ms > 0 {
         plan.wake_after(wait_ms);
@@ -131,6 +132,22 @@ fn scale(
         }
     }
     None
+}
+
+/// The terminating pods of a `Recreate` Deployment that can still write to a volume. Their replacements wait for them.
+fn n_stopping_writers(set: &Record, view: &View) -> i64 {
+    let is_stopping_writer = |pod: &&Arc<Record>| {
+        pod.header.deletion.is_some()
+            && pod.header.node_name.is_some()
+            && !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
+            && pod.view::<Pod>().metadata().deletion_grace_period_seconds() != Some(0)
+            && node_failure::writes_lasting_volume(pod.view())
+            && !crate::cluster::eviction::has_used_own_toleration(pod, view)
+    };
+    if !node_failure::is_recreated_set(set, view) {
+        return 0;
+    }
+    pods_of(view, set).filter(is_stopping_writer).count() as i64
 }
 
 fn new_pod(record: &Record, set: &Value, context: &mut Context) -> Value {

@@ -907,3 +907,14 @@ fn a_node_without_a_feature_of_the_pod_is_avoided() {
         "#]],
     );
 }
+
+#[test]
+fn a_toleration_of_no_time_places_no_pod() {
+    check(
+        r#"node a taint=lent:NoExecute
+        pod x :: {"tolerations": [{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}]}"#,
+        expect![[r#"
+            x: 0/1 nodes are available: 1 node(s) had untolerated taint {lent: }.
+        "#]],
+    );
+}

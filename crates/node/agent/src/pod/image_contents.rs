@@ -4,7 +4,8 @@ use crate::assigned::sources::{Missing, Sources};
 use crate::pod::{Task, environment};
 use crate::volumes::{self, claims, transfers};
 use objects::compose::{DECLARED_VOLUMES, FILES_DIRECTORY, FILL_FROM, FILL_FROM_IMAGE, UNKEPT_VOLUME, USER};
-use objects::views::{Container, Pod, Volume};
+use objects::node_failure::HOLDS_IMAGE_VOLUME;
+use objects::views::{Container, Pod, PodStatus, Volume};
 use objects::{Value, ValueExt, json};
 use runtime::copy::{Staging, has_data};
 use runtime::{ContainerSpec, Fill, Mount};
@@ -68,6 +69,23 @@ fn needs_files(volume: &Path) -> std::io::Result<bool> {
 }
 
 impl Task<'_> {
+    /// Adds a condition if an `emptyDir` holds a `VOLUME` of an image, because the masters do not know the image.
+    pub(super) fn report_image_volume(&self, status: &mut Value) {
+        let pod = Pod::of(&self.assignment.pod);
+        let Some(name) = pod.annotation(DECLARED_VOLUMES) else { return };
+        let known = pod.status().conditions().find(HOLDS_IMAGE_VOLUME);
+        if known.is_set() {
+            return PodStatus::edit(status).conditions().push(known.to_value());
+        }
+        let is_temporary = |volume: Volume| volume.name() == name && volume.empty_dir().is_set();
+        let has_entries = || std::fs::read_dir(self.volumes().join(name)).is_ok_and(|mut all| all.next().is_some());
+        if pod.spec().volumes().iter().any(is_temporary) && has_entries() {
+            let since = self.shared.now().rfc3339();
+            let condition = json!({"type": HOLDS_IMAGE_VOLUME, "status": "True", "lastTransitionTime": since});
+            PodStatus::edit(status).conditions().push(condition);
+        }
+    }
+
     /// `None` if the volume has data. This blocks.
     fn fill(&self, sources: &Sources, name: &str, mount: &Mount) -> Result<Option<Fill>, Missing> {
         let is_writable = |volume: Volume| {

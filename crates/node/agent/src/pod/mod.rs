@@ -164,6 +164,7 @@ impl<'a> Task<'a> {
         if is_broken && PodStatus::of(&step.status).reason() == "Evicted" {
             PodStatus::edit(&mut step.status).reason().set(broken::REASON);
         }
+        self.report_image_volume(&mut step.status);
         self.remember_interruptions();
         self.report(&step);
         // The next step reads this status, so that conditions keep their times and a final phase stays.

@@ -115,7 +115,7 @@ fn name_requester(request: &Request, signing_request: &mut Value) {
 pub(super) fn default_update(kind: &Kind, object: &mut Value, old: &Value) {
     (kind.default)(object);
     if kind.id == registry::POD && Pod::of(object).spec().tolerations() != Pod::of(old).spec().tolerations() {
-        admission::add_default_tolerations(object);
+        admission::tolerations::complete(object, old);
     }
 }
 
