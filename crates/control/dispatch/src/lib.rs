@@ -29,7 +29,7 @@ mod usage;
 mod volumes;
 
 pub use intake::BOOT_ID;
-pub use liveness::Liveness;
+pub use liveness::{Liveness, PULSE_EVERY};
 pub use relay::{RelayService, ask, ask_probe, ask_settled, ask_usage};
 pub use session::DispatchService;
 pub use succession::Holder;

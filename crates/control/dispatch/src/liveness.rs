@@ -5,6 +5,8 @@
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Starts the heartbeat key of a master. No node name contains a slash.
@@ -16,6 +18,11 @@ const MASTER_SILENCE_MAX_MS: u64 = 2_000;
 
 const REMEMBERED_MS: u64 = 600_000;
 
+/// How often `Liveness::pulse` must be called.
+pub const PULSE_EVERY: Duration = Duration::from_millis(500);
+/// After a longer time without a pulse, this process was frozen or starved, and could not have received heartbeats.
+const PULSE_GAP_MAX: Duration = Duration::from_millis(1_500);
+
 pub struct Liveness {
     heard: Mutex<BTreeMap<String, Instant>>,
     /// Nodes heard on a session of this master.
@@ -24,6 +31,30 @@ pub struct Liveness {
     since: Mutex<Instant>,
     /// Identifies the window that started at `since`.
     window: Mutex<u64>,
+    presence: Mutex<Presence>,
+}
+
+/// When this process was running.
+#[derive(Default)]
+struct Presence {
+    last_pulse: Option<Instant>,
+    /// The times in which it was not, within `REMEMBERED_MS`.
+    absences: Vec<Range<Instant>>,
+}
+
+impl Presence {
+    /// The absence that no pulse has ended yet.
+    fn current_absence(&self, now: Instant) -> Option<Range<Instant>> {
+        let last = self.last_pulse.filter(|last| now.saturating_duration_since(*last) > PULSE_GAP_MAX)?;
+        Some(last + PULSE_EVERY..now)
+    }
+
+    /// The milliseconds from `then` to `now` in which this process was running.
+    fn ms_since(&self, then: Instant, now: Instant) -> u64 {
+        let absences = self.absences.iter().cloned().chain(self.current_absence(now));
+        let absent_ms: u64 = absences.map(|absence| ms_since(absence.start.max(then), absence.end)).sum();
+        ms_since(then, now).saturating_sub(absent_ms)
+    }
 }
 
 impl Default for Liveness {
@@ -33,6 +64,7 @@ impl Default for Liveness {
             own: Mutex::default(),
             since: Mutex::new(Instant::now()),
             window: Mutex::default(),
+            presence: Mutex::default(),
         }
     }
 }
@@ -136,14 +168,28 @@ impl Liveness {
         (*self.window.lock(), ms_since(*self.since.lock(), Instant::now()) as i64)
     }
 
-    /// How long a node has been silent.
+    /// How long a node has been silent while this process was running.
     pub fn silent_ms(&self, node: &str) -> i64 {
         self.silent_at(node, Instant::now())
     }
 
     fn silent_at(&self, node: &str, now: Instant) -> i64 {
         let since = *self.since.lock();
-        ms_since(self.heard.lock().get(node).map_or(since, |at| since.max(*at)), now) as i64
+        let last_heard = self.heard.lock().get(node).map_or(since, |at| since.max(*at));
+        self.presence.lock().ms_since(last_heard, now) as i64
+    }
+
+    /// Records that this process is running.
+    pub fn pulse(&self) {
+        self.pulse_at(Instant::now());
+    }
+
+    fn pulse_at(&self, now: Instant) {
+        let mut presence = self.presence.lock();
+        let ended = presence.current_absence(now);
+        presence.absences.retain(|absence| ms_since(absence.end, now) < REMEMBERED_MS);
+        presence.absences.extend(ended);
+        presence.last_pulse = Some(now);
     }
 
     /// Forgets the nodes that have been silent for so long that the exact time does not matter.
@@ -152,14 +198,14 @@ impl Liveness {
     }
 
     fn forget_at(&self, now: Instant) {
-        self.heard.lock().retain(|_, at| ms_since(*at, now) < REMEMBERED_MS);
+        let presence = self.presence.lock();
+        self.heard.lock().retain(|_, at| presence.ms_since(*at, now) < REMEMBERED_MS);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     const A: &str = "a";
 
@@ -240,5 +286,21 @@ mod tests {
         assert_eq!(report(0, Some("b.example:6443")).as_deref(), Some("b.example:6443"));
         assert_eq!(report(1, Some("a.example:6443")).as_deref(), Some("a.example:6443"));
         assert_eq!(report(5, None), None);
+    }
+
+    #[test]
+    fn the_time_in_which_this_master_was_frozen_is_no_silence() {
+        let (liveness, start) = after(0);
+        let at = |ms| start + Duration::from_millis(ms);
+        liveness.beat_at(A, at(0));
+        liveness.pulse_at(at(500));
+        assert_eq!(silent(&liveness, at(700_000)), 1_000, "before its first pulse afterward");
+        for ms in (700_000..=703_000).step_by(500) {
+            liveness.pulse_at(at(ms));
+            liveness.forget_at(at(ms));
+        }
+        assert_eq!(silent(&liveness, at(703_000)), 4_000);
+        liveness.beat_at(A, at(703_000));
+        assert_eq!(silent(&liveness, at(703_400)), 400);
     }
 }

@@ -65,7 +65,7 @@ impl ControlPlane {
             routing: hub.route_changes(front.store).boxed(),
             heartbeats: [
                 send_heartbeats(node.clone(), liveness.clone(), own_keys).boxed(),
-                receive_heartbeats(node, liveness).boxed(),
+                futures::future::join(receive_heartbeats(node, liveness.clone()), pulse(liveness)).map(drop).boxed(),
             ],
         }
     }
@@ -127,6 +127,14 @@ async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, own_keys: Vec<Stri
         if let Err(error) = node.send_beats(heartbeats).await {
             tracing::debug!(%error, "the leader did not accept the heartbeats; the next batch supersedes them");
         }
+    }
+}
+
+/// Runs beside the task that receives heartbeats, and waits for nothing else.
+async fn pulse(liveness: Arc<Liveness>) {
+    loop {
+        liveness.pulse();
+        tokio::time::sleep(dispatch::PULSE_EVERY).await;
     }
 }
 
