@@ -92,7 +92,7 @@ pub fn is_stateless(record: &Record, objects: &dyn Objects) -> bool {
 
 /// Whether a pod is not ready only because its node is not.
 pub fn is_last_resort(record: &Record) -> bool {
-    if record.header.ready || !str::from_utf8(&record.json).is_ok_and(|json| json.contains(NODE_NOT_READY)) {
+    if record.header.ready || record.header.phase.as_deref() != Some("Running") {
         return false;
     }
     record.view::<Pod>().status().conditions().find("Ready").reason() == NODE_NOT_READY

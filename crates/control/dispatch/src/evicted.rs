@@ -27,7 +27,7 @@ impl EvictedPods {
         if header.pod_ips.is_empty() || is_finished || pod.view::<Pod>().spec().host_network() {
             return None;
         }
-        Some(Evicted { node: node.clone(), addresses: header.pod_ips.to_vec() })
+        Some(Evicted { node: node.clone(), addresses: header.pod_ips.to_vec(), is_terminating: true })
     }
 
     /// Returns the entries that changed. `changed` is `None` if it is unknown.
@@ -70,7 +70,11 @@ impl EvictedPods {
         let node = record.and_then(|record| record.header.node_name.as_ref());
         let is_removed = |entry: &Evicted| self.lost.contains(entry.node.as_str()) && node != Some(&entry.node);
         let removed = || earlier.into_iter().chain(self.entries.get(&pod).cloned()).find(is_removed);
-        let new = if is_evicted && candidate.is_some() { candidate } else { removed() };
+        let new = if is_evicted && candidate.is_some() {
+            candidate
+        } else {
+            removed().map(|entry| Evicted { is_terminating: false, ..entry })
+        };
         if new.as_ref() == self.entries.get(&pod) {
             return None;
         }

@@ -342,7 +342,8 @@ fn the_feed_lists_the_evicted_pods_of_a_node_while_it_is_lost() {
     assert!(change(pod("running"), on_a(None, false)).is_empty());
     assert!(change(node("a"), ready("Unknown")).is_empty());
     assert!(change(pod("host"), on_a(by_taint, true)).is_empty());
-    assert_eq!(change(pod("draining"), on_a(by_taint, false)), [format!("evicted/default/draining={entry}")]);
+    let terminating = entry.replace('}', r#","is_terminating":true}"#);
+    assert_eq!(change(pod("draining"), on_a(by_taint, false)), [format!("evicted/default/draining={terminating}")]);
     // It was deleted without a grace period, and created again.
     assert_eq!(change(pod("running"), json!({"spec": {}})), [format!("evicted/default/running={entry}")]);
     assert!(change(pod("running"), json!({"spec": {"nodeName": "b"}})).is_empty());

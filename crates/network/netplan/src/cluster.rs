@@ -16,6 +16,10 @@ pub struct Cluster {
     slices: BTreeMap<(Name, CompactString), Slice>,
     /// The Service of each slice.
     slice_owners: BTreeMap<Name, CompactString>,
+    /// The keys of the slices that have an endpoint of last resort.
+    doubtful_slices: BTreeSet<(Name, CompactString)>,
+    /// The nodes that do not respond to this worker's probes. This is not part of the feed.
+    unresponsive: BTreeSet<CompactString>,
     pub ingresses: BTreeMap<Name, Ingress>,
     pub gateways: BTreeMap<Name, crate::gateway::Gateway>,
     pub certificates: BTreeMap<Name, Certificate>,
@@ -131,14 +135,45 @@ impl Cluster {
         if let Some(service) = self.slice_owners.remove(&name) {
             let service = (name.0.clone(), service);
             self.slices.remove(&(service.clone(), name.1.clone()));
+            self.doubtful_slices.remove(&(service.clone(), name.1.clone()));
             dirty.services.insert(service);
         }
         if let Some(slice) = slice {
             let service = (name.0.clone(), slice.service.clone());
+            if slice.endpoints.iter().any(|endpoint| endpoint.is_last_resort) {
+                self.doubtful_slices.insert((service.clone(), name.1.clone()));
+            }
             self.slice_owners.insert(name.clone(), slice.service.clone());
             self.slices.insert((service.clone(), name.1), slice);
             dirty.services.insert(service);
         }
+    }
+
+    /// Records which nodes do not respond. Their endpoints of last resort get no traffic.
+    pub fn set_unresponsive(&mut self, nodes: &BTreeSet<CompactString>, dirty: &mut Dirty) {
+        if self.unresponsive != *nodes {
+            self.unresponsive = nodes.clone();
+            dirty.services.extend(self.doubtful_slices.iter().map(|(service, _)| service.clone()));
+            dirty.evicted = true;
+        }
+    }
+
+    pub(crate) fn is_unresponsive(&self, node: &str) -> bool {
+        self.unresponsive.contains(node)
+    }
+
+    /// Whether the masters have lost the endpoint's node, but this worker has not.
+    pub(crate) fn may_still_serve(&self, endpoint: &Endpoint) -> bool {
+        endpoint.is_last_resort && !self.is_unresponsive(&endpoint.node)
+    }
+
+    /// The slices that have an endpoint of last resort.
+    pub(crate) fn doubtful_slices(&self) -> impl Iterator<Item = &Slice> {
+        self.doubtful_slices.iter().filter_map(|key| self.slices.get(key))
+    }
+
+    pub(crate) fn all_slices(&self) -> impl Iterator<Item = &Slice> {
+        self.slices.values()
     }
 
     pub fn slices_of<'a>(&'a self, service: &'a Name) -> impl Iterator<Item = &'a Slice> {
@@ -154,13 +189,22 @@ impl Cluster {
     /// The endpoints behind a Service port, each with its target port.
     pub fn endpoints<'a>(&'a self, service: &'a Name, port: &'a Port) -> impl Iterator<Item = (&'a Endpoint, u16)> {
         let is_healthy = |endpoint: &Endpoint| endpoint.serving && !endpoint.terminating;
-        let only_healthy = self.services.get(service).is_some_and(|service| service.prefers_ready)
-            && self.slices_of(service).flat_map(|slice| &slice.endpoints).any(is_healthy);
+        let has = |is_wanted: &dyn Fn(&Endpoint) -> bool| {
+            self.slices_of(service).flat_map(|slice| &slice.endpoints).any(is_wanted)
+        };
+        let prefers_ready = self.services.get(service).is_some_and(|service| service.prefers_ready);
+        let only_healthy = prefers_ready && has(&is_healthy);
+        let only_last_resort = prefers_ready && !only_healthy && has(&|endpoint| self.may_still_serve(endpoint));
         let all = self.slices_of(service).flat_map(move |slice| {
             let target = slice.ports.iter().find(|target| target.name == port.name && target.protocol == port.protocol);
             target.into_iter().flat_map(|target| slice.endpoints.iter().map(|endpoint| (endpoint, target.port)))
         });
-        all.filter(move |(endpoint, _)| !only_healthy || is_healthy(endpoint))
+        all.filter(move |(endpoint, _)| {
+            if only_healthy {
+                return is_healthy(endpoint);
+            }
+            self.may_still_serve(endpoint) || (!only_last_resort && (endpoint.ready || !endpoint.is_last_resort))
+        })
     }
 
     pub fn services_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Name, &'a Service)> {

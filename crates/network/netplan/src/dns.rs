@@ -77,14 +77,15 @@ pub(crate) fn plan_service(cluster: &Cluster, name: &Name, service: &Service, re
     if !is_headless {
         add_ports(records, &service.ports, &full);
     }
+    let has_ready = cluster.slices_of(name).flat_map(|slice| &slice.endpoints).any(|endpoint| endpoint.ready);
     for slice in cluster.slices_of(name) {
-        for endpoint in slice.endpoints.iter().filter(|endpoint| endpoint.ready) {
+        for endpoint in slice.endpoints.iter().filter(|endpoint| endpoint.ready || cluster.may_still_serve(endpoint)) {
             let own = match endpoint.hostname.as_str() {
                 "" => format!("{}.{full}", endpoint.address.to_string().replace(['.', ':'], "-")),
                 hostname => format!("{hostname}.{full}"),
             };
             add(records, &own, Record::Address(endpoint.address));
-            if is_headless {
+            if is_headless && (endpoint.ready || !has_ready) {
                 add(records, &full, Record::Address(endpoint.address));
                 add_ports(records, &slice.ports, &own);
             }

@@ -191,6 +191,9 @@ pub struct Endpoint {
     pub ready: bool,
     pub serving: bool,
     pub terminating: bool,
+    /// Its pod was ready until its node stopped being ready, so it may still be serving.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_last_resort: bool,
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub hostname: CompactString,
     #[serde(default, skip_serializing_if = "str::is_empty")]
@@ -354,4 +357,7 @@ pub struct Pod {
 pub struct Evicted {
     pub node: CompactString,
     pub addresses: Vec<IpAddr>,
+    /// The pod's object still exists, so it keeps its connections while its host responds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_terminating: bool,
 }

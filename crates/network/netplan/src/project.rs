@@ -130,11 +130,15 @@ pub fn slice(slice: &Value) -> Option<model::Slice> {
 /// `canary_of` receives the name of a pod.
 pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<model::Canary>) -> Option<model::Slice> {
     let slice = EndpointSlice::of(slice);
+    let listed = slice.annotation(objects::node_failure::LAST_RESORT).unwrap_or("");
+    let last_resort = std::collections::BTreeSet::from_iter(parsed::<IpAddr>(listed.split_terminator(',')));
     let endpoint = |endpoint: views::Endpoint| {
+        let address = endpoint.addresses().first()?.parse().ok()?;
         let conditions = endpoint.conditions();
         let ready = conditions.ready().unwrap_or(true);
         Some(Endpoint {
-            address: endpoint.addresses().first()?.parse().ok()?,
+            address,
+            is_last_resort: last_resort.contains(&address),
             ready,
             serving: conditions.serving().unwrap_or(ready),
             terminating: conditions.terminating().unwrap_or(false),

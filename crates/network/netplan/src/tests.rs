@@ -5,6 +5,7 @@ mod encryption;
 mod host;
 mod incremental;
 mod kernel;
+mod last_resort;
 mod policies;
 mod routes;
 mod services;

@@ -101,6 +101,7 @@ impl Worker {
             targets: self.targets.clone(),
             standing_by: standing_by(&self.cluster, &name(0), &announcers(&self.cluster)),
             wanted: serving(&self.cluster, &self.targets, &self.watch.findings().avoided),
+            ..Inputs::default()
         };
         self.watch.update(inputs, &self.used);
         let (started, mut first) = (self.now, None);

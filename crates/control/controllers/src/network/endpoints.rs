@@ -8,6 +8,7 @@ use crate::wakes::versions;
 use crate::workloads::claim::owner_reference;
 use crate::{Context, Definition, Plan};
 use objects::kinds::endpoint_slice::SERVICE_NAME;
+use objects::node_failure::is_last_resort;
 use objects::views::{Endpoint, Endpoints, Pod, Service, ServicePort, ServiceType};
 use objects::{Key, Record, Value, ValueExt, json, network, registry};
 use state::{Event, View};
@@ -44,9 +45,10 @@ const ADDRESSES_MAX: usize = 1_000;
 
 fn services_of_pod(event: &Event, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&event.old, &event.new) {
+        let has_same_mark = new.header.pod_ips.is_empty() || is_last_resort(old) == is_last_resort(new);
         let (old, new) = (&old.header, &new.header);
-        let same_state =
-            (old.ready, old.deletion.is_some(), &old.phase) == (new.ready, new.deletion.is_some(), &new.phase);
+        let same_state = has_same_mark
+            && (old.ready, old.deletion.is_some(), &old.phase) == (new.ready, new.deletion.is_some(), &new.phase);
         if same_state && (&old.labels, &old.pod_ips, &old.node_name) == (&new.labels, &new.pod_ips, &new.node_name) {
             return Vec::new();
         }

@@ -2,6 +2,7 @@
 
 use crate::{Action, Plan};
 use objects::kinds::endpoint_slice::{MANAGED_BY, SERVICE_NAME};
+use objects::node_failure::{self, LAST_RESORT};
 use objects::views::{Endpoint, EndpointSlice};
 use objects::{Key, Record, Value, json, registry};
 use state::View;
@@ -49,6 +50,22 @@ pub(crate) fn delete_all(service: &Key, managers: &[&str], view: &View, plan: &m
 
 fn identity(endpoint: Endpoint) -> (String, String) {
     (endpoint.addresses().tree().to_string(), endpoint.target_ref().uid().into())
+}
+
+/// Lists the endpoints whose pods are not ready only because their node is not. They may still be serving.
+fn mark_last_resort(slice: &mut Value, endpoints: &[&Value], view: &View) {
+    let is_last_resort = |endpoint: &Endpoint| {
+        let target = endpoint.target_ref();
+        let pod = || view.get(&Key::new(registry::POD, target.namespace(), target.name()));
+        endpoint.conditions().serving() == Some(false) && pod().is_some_and(|pod| node_failure::is_last_resort(pod))
+    };
+    let listed = endpoints.iter().map(|endpoint| Endpoint::of(endpoint)).filter(is_last_resort);
+    let addresses = Vec::from_iter(listed.filter_map(|endpoint| endpoint.addresses().first()));
+    if !addresses.is_empty() {
+        EndpointSlice::edit(slice).metadata().annotations().insert(LAST_RESORT, addresses.join(","));
+    } else if EndpointSlice::of(slice).annotation(LAST_RESORT).is_some() {
+        EndpointSlice::edit(slice).metadata().annotations().members_mut().remove(LAST_RESORT);
+    }
 }
 
 /// Plans the slices that `manager` keeps for `source`, a Service or its Endpoints. The changes are applied in one
@@ -103,6 +120,7 @@ pub(crate) fn reconcile(
             EndpointSlice::edit(&mut slice).metadata().labels().set(labels.clone());
             EndpointSlice::edit(&mut slice).metadata().owner_references().set(json!([owner]));
             EndpointSlice::edit(&mut slice).ports().set(group.ports.clone());
+            mark_last_resort(&mut slice, &endpoints, view);
             EndpointSlice::edit(&mut slice).endpoints().set(json!(endpoints));
             changes.put(registry::ENDPOINT_SLICE, record, slice);
         }

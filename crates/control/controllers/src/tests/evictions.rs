@@ -118,3 +118,22 @@ fn a_replica_that_names_a_tainted_node_is_not_created_in_a_loop() {
     cluster.taint("a", json!({"key": "lent", "effect": "NoExecute", "timeAdded": added}));
     assert!(cluster.later(5_000).n(registry::POD) <= 5);
 }
+
+#[test]
+fn a_slice_lists_the_pods_that_only_their_silent_node_makes_unready() {
+    let (mut cluster, key) = Cluster::with_workload(registry::POD, json!({}), json!({}));
+    cluster.change(&key, |pod| Pod::edit(pod).status().pod_ips().set(json!([{"ip": "10.244.1.7"}])));
+    let spec = json!({"selector": {"app": "w"}, "ports": [{"port": 80}]});
+    cluster.create(registry::SERVICE, json!({"metadata": {"name": "w", "namespace": "default"}, "spec": spec}));
+    let listed = |cluster: &mut Cluster| {
+        let view = cluster.settle().view();
+        let slice = view.slices_of("default", "w").next().unwrap();
+        slice.annotation(objects::node_failure::LAST_RESORT).unwrap_or("").to_string()
+    };
+    assert_eq!(listed(&mut cluster), "");
+    cluster.silence("a");
+    assert_eq!(listed(cluster.later(5_000)), "10.244.1.7");
+    let stopped = json!({"type": "Ready", "status": "False", "reason": "ContainersNotReady"});
+    cluster.change(&key, |pod| api::set_condition(pod, stopped));
+    assert_eq!(listed(&mut cluster), "");
+}

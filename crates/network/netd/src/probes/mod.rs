@@ -6,12 +6,14 @@ mod echo;
 mod used;
 
 use netplan::Cluster;
-use netplan::suspicion::{self, Findings, Inputs, Suspects, TICK_MS, Targets, Watch};
+use netplan::suspicion::{self, CONNECT_EVERY_MS, Findings, Inputs, Suspects, TICK_MS, Targets, Watch};
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// How often the destinations in use are read. A connection's second SYN comes after a second.
@@ -57,6 +59,8 @@ impl Prober {
             inputs.standing_by = suspicion::standing_by(cluster, node, &announcers);
         }
         inputs.wanted = suspicion::serving(cluster, &inputs.targets, &avoided);
+        inputs.doubted = suspicion::doubted(cluster);
+        inputs.ports = suspicion::ports(cluster, &inputs.targets, &avoided);
         self.announcers = announcers;
         self.inputs.send_replace(inputs);
         Suspects::of(cluster, node, &avoided)
@@ -76,11 +80,19 @@ fn publish(findings: &watch::Sender<Findings>, new: Findings) {
     }
 }
 
+/// Returns the node if its pod accepts a connection. A refusal can come from this host's own rules.
+async fn connect(node: compact_str::CompactString, port: SocketAddr) -> Option<compact_str::CompactString> {
+    let connecting = tokio::net::TcpStream::connect(port);
+    tokio::time::timeout(Duration::from_millis(CONNECT_EVERY_MS), connecting).await.ok()?.ok()?;
+    Some(node)
+}
+
 async fn probe(inputs: watch::Receiver<Inputs>, findings: &watch::Sender<Findings>) -> io::Result<()> {
     let (echo, mut reader, mut watch) = (echo::Echo::open()?, used::Reader::default(), Watch::default());
     let started = Instant::now();
     let now_ms = || started.elapsed().as_millis() as u64;
     let (mut read_at, mut used) = (started, Vec::new());
+    let mut connecting: JoinSet<Option<compact_str::CompactString>> = JoinSet::new();
     while inputs.has_changed().is_ok() {
         if Instant::now() >= read_at {
             let reading = Instant::now();
@@ -99,6 +111,12 @@ async fn probe(inputs: watch::Receiver<Inputs>, findings: &watch::Sender<Finding
         }
         let now = now_ms();
         watch.tick(now).into_iter().for_each(|address| echo.send(address, now));
+        for node in std::iter::from_fn(|| connecting.try_join_next()).flatten().flatten() {
+            watch.connected(&node);
+        }
+        for (node, port) in watch.due_connections() {
+            connecting.spawn(connect(node, port));
+        }
         publish(findings, watch.findings());
         let next = if watch.is_idle() { read_at } else { started + Duration::from_millis(now + TICK_MS) };
         let mut pause = std::pin::pin!(sleep_until(next));

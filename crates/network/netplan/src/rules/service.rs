@@ -14,14 +14,18 @@ use crate::{Frontend, HealthCheck};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// The ready endpoints; if there are none, the terminating ones that still serve.
+/// The ready endpoints; if there are none, the terminating ones that still serve; or else those of last resort.
 pub(crate) fn usable<'a>(endpoints: impl Iterator<Item = (&'a Endpoint, u16)> + Clone) -> Vec<SocketAddr> {
     let chosen = |wanted: fn(&Endpoint) -> bool| {
         let chosen = endpoints.clone().filter(|(endpoint, _)| wanted(endpoint));
         chosen.map(|(endpoint, port)| SocketAddr::new(endpoint.address, port)).collect::<BTreeSet<_>>()
     };
-    let ready = chosen(|endpoint| endpoint.ready);
-    Vec::from_iter(if ready.is_empty() { chosen(|endpoint| endpoint.serving && endpoint.terminating) } else { ready })
+    let choices: [fn(&Endpoint) -> bool; 3] = [
+        |endpoint| endpoint.ready,
+        |endpoint| endpoint.serving && endpoint.terminating,
+        |endpoint| endpoint.is_last_resort,
+    ];
+    Vec::from_iter(choices.into_iter().map(chosen).find(|targets| !targets.is_empty()).unwrap_or_default())
 }
 
 /// One port of one Service in one family.

@@ -132,6 +132,23 @@ impl Detector {
         probes
     }
 
+    /// The addresses that have missed their recent probes, each with the start of its silence if it has ever responded.
+    pub(super) fn failing(&self) -> impl Iterator<Item = (IpAddr, Option<u64>)> {
+        self.watched.iter().filter_map(|(address, peer)| match peer.verdict {
+            Verdict::Silent { since } => Some((*address, Some(since))),
+            _ if peer.n_missed >= MISSED_MIN && !self.round_trips.contains_key(address) => Some((*address, None)),
+            _ => None,
+        })
+    }
+
+    /// Treats an address as one whose probes a firewall drops.
+    pub(super) fn mark_filtered(&mut self, address: IpAddr) {
+        self.round_trips.remove(&address);
+        if let Some(peer) = self.watched.get_mut(&address) {
+            peer.verdict = Verdict::Trusted;
+        }
+    }
+
     /// The addresses that are silent or recovering.
     pub(super) fn suspects(&self) -> impl Iterator<Item = (IpAddr, Verdict)> {
         let verdicts = self.watched.iter().map(|(address, peer)| (*address, peer.verdict));

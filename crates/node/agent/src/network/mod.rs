@@ -255,7 +255,8 @@ pub(crate) async fn keep(state: &State) {
         daemon.set_api(reached.clone());
         let (update, revision) = {
             let mut feed = state.feed.lock();
-            let dirty = std::mem::take(&mut feed.dirty);
+            let mut dirty = std::mem::take(&mut feed.dirty);
+            feed.cluster.set_unresponsive(&state.findings.borrow().unresponsive, &mut dirty);
             let (configured, own) = (state.options.addresses.clone(), learned(&feed.cluster));
             let public = public(&feed.cluster, &configured, &reached);
             daemon.set_masters(mesh::config::Masters { configured, own, public });
