@@ -3,6 +3,7 @@
 
 use crate::intake;
 use crate::tokens::Issuer;
+use objects::node_failure::{RECREATE_KIND, is_recreated};
 use objects::settling::WAIT_KIND;
 use objects::views::{ClaimPhase, Indexed, PersistentVolumeClaim, Pod, PodPhase};
 use objects::{Key, Record, Revision, Timestamp, json, registry};
@@ -168,9 +169,10 @@ impl Known {
             let tokens = issuer.tokens(record, pod, view);
             let wait = awaited
                 .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
+            let strategy = is_recreated(record, view).then(|| json!({"kind": RECREATE_KIND}).to_string().into());
             due.changed.push(pb::Assignment {
                 pod: crate::pushed_names::resolved(record.json.clone(), pod, view),
-                objects: objects.chain(tokens).chain(wait).collect(),
+                objects: objects.chain(tokens).chain(wait).chain(strategy).collect(),
                 shared,
             });
             now.renewal = issuer.renewal(pod);

@@ -4,6 +4,7 @@
 //! Pure. The states and who may move what stand in docs/internals/pod-life.md.
 
 mod admission;
+pub mod boot;
 mod ending;
 mod hooks;
 mod images;

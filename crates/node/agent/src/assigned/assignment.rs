@@ -31,6 +31,15 @@ pub(crate) struct Assignment {
     /// The containers that this worker stops because of a failure, by ID, and since when.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) interrupted: BTreeMap<String, objects::Timestamp>,
+    /// Set while the pod must not start, because its processes were lost and no master has confirmed it since.
+    #[serde(skip)]
+    pub(crate) hold: Option<Hold>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Hold {
+    Until(tokio::time::Instant),
+    UntilMaster,
 }
 
 /// A version of a ConfigMap or Secret. All pods that refer to it have one copy, in memory and on disk.
@@ -84,6 +93,12 @@ impl Assignment {
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Value> {
         let mut all = self.objects.iter().chain(self.shared.iter().map(|object| &*object.value));
         all.find(|object| Object::of(object).kind() == kind && Object::of(object).name() == name)
+    }
+
+    /// Whether a local claim holds the pod on this node.
+    pub(crate) fn is_pinned(&self) -> bool {
+        let find = |key: &objects::Key| self.find(objects::registry::must(key.kind).kind, &key.name).cloned();
+        objects::storage::is_pinned(&self.pod, find)
     }
 
     /// Whether it takes a place that another pod cannot have.

@@ -1,7 +1,7 @@
 //! Performs the actions that `podlife` selects.
 
 use super::NotStarted;
-use super::{Event, Task, fence, twins};
+use super::{Event, Task, boot, fence, twins};
 use crate::probes::{hook, probe};
 use crate::{logs, network};
 use objects::resources::Limits;
@@ -20,7 +20,7 @@ pub(super) struct Performed {
     /// A container may be waiting for a volume.
     pub(super) is_starting: bool,
     pub(super) needs_lease: bool,
-    /// An earlier pod with the same name still runs.
+    /// Another instance of the pod may still run, here or on another node.
     pub(super) awaits_predecessor: bool,
 }
 
@@ -64,8 +64,10 @@ impl Task<'_> {
     }
 
     fn awaits_predecessor(&mut self) -> bool {
-        let Some(why) = twins::awaited(self.shared, &self.assignment) else { return false };
+        let awaited = boot::obstacle(&self.assignment).or_else(|| twins::awaited(self.shared, &self.assignment));
+        let Some(why) = awaited else { return false };
         if self.reports.predecessor.as_ref() != Some(&why) {
+            tracing::info!(pod = Pod::of(&self.assignment.pod).name(), why, "a pod waits to start");
             self.note("Warning", "WaitingForPredecessor", why.clone(), "");
             self.reports.predecessor = Some(why);
         }

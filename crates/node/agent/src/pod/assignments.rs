@@ -34,8 +34,10 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
         );
         shared.events.about_node(Event::warning("AssignmentsDamaged", &message));
     }
+    let sandboxes = shared.worlds.borrow().clone();
     for assignment in assignments {
-        take(shared, assignment);
+        // The assignment that a master sends has no hold.
+        take(shared, Assignment { hold: super::boot::hold(&assignment, &sandboxes), ..assignment });
     }
     sizes::reconsider(shared);
 }

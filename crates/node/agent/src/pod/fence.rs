@@ -3,8 +3,8 @@
 use crate::assigned::Pods;
 use crate::assigned::assignment::Assignment;
 use crate::{Base, Options, Worlds};
-use objects::views::{Object, Pod};
-use objects::{Key, fence, registry, storage};
+use objects::fence;
+use objects::views::Pod;
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use std::collections::BTreeMap;
@@ -41,16 +41,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A pod on a local volume is never moved, so killing it would gain nothing.
 fn period_ms(assignment: &Assignment) -> Option<i64> {
-    let find = |key: &Key| {
-        let kind = registry::must(key.kind).kind;
-        assignment
-            .objects
-            .iter()
-            .find(|object| Object::of(object).kind() == kind && Object::of(object).name() == key.name)
-            .cloned()
-    };
     let period_ms = fence::period_ms(Pod::of(&assignment.pod))?;
-    if storage::is_pinned(&assignment.pod, find) { None } else { Some(period_ms) }
+    if assignment.is_pinned() { None } else { Some(period_ms) }
 }
 
 /// The lease period of each guarded pod, by UID.

@@ -2,6 +2,7 @@
 
 mod actions;
 pub(crate) mod assignments;
+mod boot;
 pub(crate) mod broken;
 pub mod caches;
 pub(crate) mod environment;
