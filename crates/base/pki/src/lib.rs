@@ -5,6 +5,7 @@
 
 pub mod join_tokens;
 mod member_client;
+pub mod recovery;
 mod sec1;
 pub mod serving;
 mod standing;
@@ -12,7 +13,7 @@ pub mod tls;
 pub mod token;
 mod users;
 
-pub use standing::{Presented, Standing};
+pub use standing::{KeyDigest, Presented, Standing};
 
 pub use sec1::portable_key;
 

@@ -5,6 +5,7 @@
 
 use crate::{Error, identity_of, instant};
 use authz::{Identity, Role};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
@@ -17,7 +18,18 @@ pub struct Presented {
     pub identity: Identity,
     pub not_after: SystemTime,
     pub generation: u64,
+    pub key_digest: KeyDigest,
     der: Vec<u8>,
+}
+
+/// The SHA-256 digest of a public key. It is displayed in hexadecimal.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyDigest([u8; 32]);
+
+impl std::fmt::Display for KeyDigest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&hex::encode(self.0))
+    }
 }
 
 impl Presented {
@@ -30,6 +42,7 @@ impl Presented {
             identity: identity_of(der)?,
             not_after: instant(certificate.validity().not_after),
             generation: marked.and_then(|one| one.as_str().ok()?.parse().ok()).unwrap_or(0),
+            key_digest: KeyDigest(Sha256::digest(certificate.public_key().raw).into()),
             der: der.into(),
         })
     }

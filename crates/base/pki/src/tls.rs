@@ -188,13 +188,18 @@ pub async fn handshake_unverified<S: tokio::io::AsyncRead + tokio::io::AsyncWrit
 /// Takes the last certificate of the chain that `addr` shows, and returns it as PEM if its digest is
 /// the pinned one.
 pub async fn fetch_ca(addr: &str, ca_digest: &str) -> Result<String, Error> {
-    let stream = connect_unverified(addr).await?;
-    let ca = stream.get_ref().1.peer_certificates().and_then(|chain| chain.last());
-    let ca = ca.ok_or_else(|| Error::Read("the server presented no certificate".into()))?;
-    if crate::token::digest(ca) != ca_digest {
+    let ca = presented_ca(addr).await?;
+    if self::ca_digest(&ca)? != ca_digest {
         return Err(Error::OtherCluster(addr.into()));
     }
-    Ok(to_pem(ca))
+    Ok(ca)
+}
+
+/// The last certificate of the chain that `addr` presents, as PEM. Nothing proves that it is the cluster's.
+pub async fn presented_ca(addr: &str) -> Result<String, Error> {
+    let stream = connect_unverified(addr).await?;
+    let ca = stream.get_ref().1.peer_certificates().and_then(|chain| chain.last());
+    Ok(to_pem(ca.ok_or_else(|| Error::Read("the server presented no certificate".into()))?))
 }
 
 /// The digest that tokens pin: SHA-256 of the CA's DER form.
@@ -203,7 +208,7 @@ pub fn ca_digest(ca: &str) -> Result<String, Error> {
     Ok(crate::token::digest(&der))
 }
 
-fn to_pem(der: &[u8]) -> String {
+pub(crate) fn to_pem(der: &[u8]) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).unwrap_or("")).collect();

@@ -17,6 +17,8 @@ pub const NAME: &str = "balsa-cluster";
 pub const FEED_KEY: &str = "trust";
 /// The gRPC metadata with which a master rejects the certificate of a retired worker.
 pub const RETIRED_METADATA: &str = "balsa-retired";
+/// On a Node: the digest of the public key with which its worker opened its last session.
+pub const CERTIFICATE_KEY: &str = "balsa.dev/certificate-key";
 const EXTRAS: &str = "trust.json";
 /// Starts the first line of a bundle. PEM parsers ignore text outside the blocks.
 const STEP_PREFIX: &str = "# Balsa CA rotation step ";
@@ -38,6 +40,16 @@ pub enum Rotation {
     Trusting { next: Ca },
     /// The new CA signs, and the certificates of the previous one are still accepted.
     Retiring { previous: String },
+}
+
+/// A CA's statement of which CA follows it. It remains after the CA's key is gone.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Succession {
+    /// The certificates of both CAs, as PEM.
+    pub predecessor: String,
+    pub successor: String,
+    /// In hexadecimal.
+    pub signature: String,
 }
 
 /// A join token from `balsa token create`.
@@ -74,6 +86,9 @@ pub struct Extras {
     pub tokens: Vec<JoinToken>,
     /// By role. A default token without an entry does not expire.
     pub lifetimes: BTreeMap<String, Lifetime>,
+    /// One for each rotation, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub successions: Vec<Succession>,
 }
 
 #[derive(Clone, Default, PartialEq)]

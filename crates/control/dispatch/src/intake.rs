@@ -73,7 +73,13 @@ pub(crate) async fn hello(
     name: &str,
     hello: &pb::Hello,
     mut reported: Value,
+    key_digest: Option<pki::KeyDigest>,
 ) -> Result<(), Status> {
+    let set_key = |node: &mut Value| {
+        if let Some(digest) = key_digest {
+            Object::edit(node).metadata().annotations().insert(trust::CERTIFICATE_KEY, digest.to_string());
+        }
+    };
     keep_what_a_worker_may_set(&mut reported);
     if let Some(status) = reported.get_mut("status") {
         note_clock_skew(status, front.now());
@@ -87,6 +93,7 @@ pub(crate) async fn hello(
         let mut context = api::Context { now: front.now(), rng: &mut rng };
         reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id, SESSION: session_of(hello)}));
         set_capabilities(&mut reported, hello);
+        set_key(&mut reported);
         set_provided_addresses(&mut reported, &addresses);
         let (op, checks) = api::creation(reported.clone(), registry::must(registry::NODE), &view, &mut context)?;
         drop(view);
@@ -107,6 +114,7 @@ pub(crate) async fn hello(
         node.object("metadata.annotations").insert(BOOT_ID.into(), hello.boot_id.as_str().into());
         node.object("metadata.annotations").insert(SESSION.into(), session_of(hello).into());
         set_capabilities(&mut node, hello);
+        set_key(&mut node);
         merge_node_status(&mut node, reported.at("status"));
         set_provided_addresses(&mut node, &addresses);
         Ok(api::change(record, node))
@@ -426,7 +434,7 @@ mod tests {
         let open = async |boot_id: &str, session| {
             let node = json!({"metadata": {"name": "w"}, "status": status("Opened")}).to_string().into();
             let said = pb::Hello { boot_id: boot_id.into(), session, node, ..pb::Hello::default() };
-            hello(&front, front.store.view(), "w", &said, own_node("w", &said).unwrap()).await.unwrap();
+            hello(&front, front.store.view(), "w", &said, own_node("w", &said).unwrap(), None).await.unwrap();
             said
         };
         let report = async |hello: &pb::Hello, reason: &str| {
@@ -497,7 +505,7 @@ mod tests {
         let node = json!({"metadata": {"name": "w"}, "status": {"conditions": [ready]}});
         for session in [1, 2] {
             let said = pb::Hello { boot_id: "b".into(), session, ..pb::Hello::default() };
-            hello(&front, front.store.view(), "w", &said, node.clone()).await.unwrap();
+            hello(&front, front.store.view(), "w", &said, node.clone(), None).await.unwrap();
             let stored = front.store.view().get(&Key::new(registry::NODE, "", "w")).unwrap().clone();
             assert!(stored.view::<Node>().status().conditions().find("ClockSkew").is_set(), "session {session}");
         }

@@ -105,7 +105,8 @@ impl DispatchService {
         };
         let reported = intake::own_node(&node, &hello).map_err(rejection)?;
         succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
-        intake::hello(&self.front, view, &node, &hello, reported).await.map_err(rejection)?;
+        let key_digest = self.origin.map(|origin| origin.key_digest);
+        intake::hello(&self.front, view, &node, &hello, reported, key_digest).await.map_err(rejection)?;
         let registered = tunnels::register(&self.front, (&node, &hello), self.origin, hello.tunnel.as_ref()).await;
         registered.map_err(|error| Status::unavailable(error.to_string()))?;
         let subnet = crate::addresses::ensure(&self.front, &self.hub.allocating, &node).await;
@@ -172,7 +173,8 @@ fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
 
 fn origin_of<T>(request: &Request<T>) -> Option<tunnels::Origin> {
     let address = request.extensions().get::<front::listen::Peer>()?.0;
-    Some(tunnels::Origin { address, generation: request.extensions().get::<Arc<pki::Presented>>()?.generation })
+    let presented = request.extensions().get::<Arc<pki::Presented>>()?;
+    Some(tunnels::Origin { address, generation: presented.generation, key_digest: presented.key_digest })
 }
 
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -6,6 +6,7 @@ use front::bearer::Impersonator;
 use front::listen::{Caller, Peer};
 use objects::kinds::node;
 use objects::{Key, Value, registry};
+use pki::recovery::{self, Claimant, KnownNode};
 use pki::token::Token;
 use pki::{Authority, Presented, join_tokens};
 use protos::cluster as pb;
@@ -69,6 +70,19 @@ fn may_take_name(existing: &Value, name: &str, peer: Option<IpAddr>, is_encrypte
 }
 
 impl ClusterService {
+    fn sign(&self, trust: &Trust, role: Role, name: &str, csr: &str, not_after: SystemTime) -> Result<String, Status> {
+        if !self.ca().contains(trust.signer.certificate.trim()) {
+            return Err(Status::unavailable(format!(
+                "cannot issue a certificate: the Secret {NAMESPACE}/{NAME} contains a different CA than the one that \
+                 the masters trust. Restore the Secret, for example from a backup"
+            )));
+        }
+        let certificate = Authority::of(&trust.signer, trust).sign_until(role, name, csr, not_after);
+        let certificate = certificate.map_err(|error| api_grpc::invalid("csr", "", &error.to_string()))?;
+        tracing::info!(role = role.name(), name, "certificate issued");
+        Ok(certificate)
+    }
+
     fn role_of_token(
         &self,
         trust: &Trust,
@@ -104,6 +118,30 @@ impl CertificateAuthority for ClusterService {
         }))
     }
 
+    async fn recover(&self, request: Request<pb::RecoverRequest>) -> Result<Response<pb::RecoverResponse>, Status> {
+        let request = request.into_inner();
+        let rejected = |rejection: recovery::Rejection| Status::permission_denied(rejection.to_string());
+        let trust = Trust::read(&self.secret().await?.value());
+        let claimant = Claimant::verify(&trust, &request.certificate, &request.csr, &request.signature);
+        let claimant = claimant.map_err(rejected)?;
+        let view = self.front.store.view();
+        let node = view.get(&Key::new(registry::NODE, "", &claimant.node)).map(|node| KnownNode {
+            is_ready: node::Summary::of(node).ready == "True",
+            key_digest: node.annotation(trust::CERTIFICATE_KEY),
+        });
+        let succession = |one: &trust::Succession| pb::CaSuccession {
+            successor: one.successor.clone(),
+            signature: hex::decode(&one.signature).unwrap_or_default().into(),
+        };
+        let successions = trust.extras.successions.iter().map(succession).collect();
+        if claimant.decide(node).map_err(rejected)? == recovery::Outcome::Retired {
+            return Ok(Response::new(pb::RecoverResponse { successions, retired: true, ..Default::default() }));
+        }
+        let full_term = SystemTime::now() + pki::VALIDITY;
+        let certificate = self.sign(&trust, Role::Worker, &claimant.node, &request.csr, full_term)?;
+        Ok(Response::new(pb::RecoverResponse { successions, retired: false, certificate, ca: trust.bundle() }))
+    }
+
     async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let mut caller = extensions.get::<Caller>().and_then(|caller| caller.0.clone());
@@ -131,15 +169,7 @@ impl CertificateAuthority for ClusterService {
         if !objects::validate::is_dns_subdomain(&request.name) {
             return Err(api_grpc::invalid("name", &request.name, "must be a lowercase DNS name"));
         }
-        if !self.ca().contains(trust.signer.certificate.trim()) {
-            return Err(Status::unavailable(format!(
-                "cannot issue a certificate: the Secret {NAMESPACE}/{NAME} contains a different CA than the one that \
-                 the masters trust. Restore the Secret, for example from a backup"
-            )));
-        }
-        let certificate = Authority::of(&trust.signer, &trust).sign_until(role, &request.name, &request.csr, not_after);
-        let certificate = certificate.map_err(|error| api_grpc::invalid("csr", "", &error.to_string()))?;
-        tracing::info!(role = role.name(), name = %request.name, "certificate issued");
+        let certificate = self.sign(&trust, role, &request.name, &request.csr, not_after)?;
         let ready = node.iter().filter(|node| role == Role::Worker && node::condition(node, "Ready") == "True");
         Ok(Response::new(pb::IssueResponse {
             certificate,
@@ -150,6 +180,7 @@ impl CertificateAuthority for ClusterService {
             api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
             vip: self.vip.clone().unwrap_or_default(),
             profile: self.profile.clone(),
+            host_token: String::new(),
             ready_node_addresses: ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect(),
         }))
     }

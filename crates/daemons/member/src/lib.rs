@@ -22,6 +22,7 @@ mod reserve;
 pub mod startup;
 pub mod tunnel_process;
 pub mod worker;
+mod worker_certificate;
 
 pub use agent::fitness;
 pub use host::{auto_runtime, feature_level};

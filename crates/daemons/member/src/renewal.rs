@@ -5,48 +5,38 @@
 //! Listeners and connections take the files as they are when they need them (`master::credentials`). What is of use is
 //! never given up for what is not.
 
-use crate::config::{Join, MasterConfig, WorkerConfig};
+use crate::config::MasterConfig;
 use crate::files::DataDir;
-use crate::join;
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use pki::Credential;
 use state::View;
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
-use tokio::sync::watch;
+use std::time::SystemTime;
 use trust::{Trust, step_of};
 
-/// Between two looks, of which one that finds nothing to do costs two reads and a signature's check. A certificate is
-/// issued anew when half of its 90 days are over.
-const EVERY: Duration = Duration::from_secs(60);
-/// And where there is none that is valid.
-const SOON: Duration = Duration::from_secs(3);
-/// One master's time to sign: the next may be better.
-const ISSUED_WITHIN: Duration = Duration::from_secs(10);
-
 /// What a machine shows others.
-struct Own {
-    credential: Credential,
-    ca: String,
+pub(crate) struct Own {
+    pub(crate) credential: Credential,
+    pub(crate) ca: String,
 }
 
 impl Own {
-    fn read(dir: &DataDir, role: Role) -> Result<Own> {
+    pub(crate) fn read(dir: &DataDir, role: Role) -> Result<Own> {
         Ok(Own { credential: dir.credential(role.name())?, ca: dir.ca()? })
     }
 
-    fn is_valid(&self, now: SystemTime) -> bool {
+    pub(crate) fn is_valid(&self, now: SystemTime) -> bool {
         pki::tls::check(&self.credential, &self.ca, now).is_ok()
     }
 
     /// Why it must be replaced to follow the cluster to a step of a CA rotation, if it must.
-    fn behind(&self, step: u64) -> Option<String> {
+    pub(crate) fn behind(&self, step: u64) -> Option<String> {
         (step > step_of(&self.ca)).then(|| "the cluster's CA is being rotated".into())
     }
 
     /// Why its certificate is to be issued anew, if it is.
-    fn stale(&self, names: &[String], now: SystemTime) -> Option<String> {
+    pub(crate) fn stale(&self, names: &[String], now: SystemTime) -> Option<String> {
         if let Err(error) = pki::tls::check(&self.credential, &self.ca, now) {
             return Some(format!("the certificate is not valid: {error}"));
         }
@@ -147,79 +137,6 @@ impl Told {
     }
 }
 
-/// Keeps a worker's certificate valid, for ever. It follows the step of a CA rotation that the masters have `announced`,
-/// and publishes the step that its files are at in `held`.
-pub async fn keep_worker(
-    dir: DataDir,
-    mut config: WorkerConfig,
-    session_master: watch::Receiver<String>,
-    mut announced: watch::Receiver<u64>,
-    held: watch::Sender<u64>,
-) {
-    let mut told = Told::default();
-    loop {
-        let wanted = *announced.borrow_and_update();
-        // All configured masters may have been replaced.
-        let current = session_master.borrow().clone();
-        if !config.masters.contains(&current) {
-            config.masters.insert(0, current);
-        }
-        let outcome = of_worker(&dir, &config, wanted).await;
-        if outcome.is_ok()
-            && let Ok(ca) = dir.ca()
-        {
-            held.send_if_modified(|held| std::mem::replace(held, step_of(&ca)) != *held);
-        }
-        // Without a valid one no master takes it.
-        let is_shut_out =
-            outcome.is_err() && !Own::read(&dir, Role::Worker).is_ok_and(|own| own.is_valid(SystemTime::now()));
-        told.take("worker", outcome);
-        let is_urgent = is_shut_out || *held.borrow() < wanted;
-        tokio::select! {
-            () = tokio::time::sleep(if is_urgent { SOON } else { EVERY }) => {}
-            Ok(()) = announced.changed() => {}
-        }
-    }
-}
-
-/// By the first master that does it: with the certificate that is to be replaced, or, where that is of no use any more,
-/// with the token.
-async fn of_worker(dir: &DataDir, config: &WorkerConfig, step: u64) -> Result<()> {
-    dir.complete(Role::Worker.name())?;
-    let (own, now) = (Own::read(dir, Role::Worker), SystemTime::now());
-    let why = match &own {
-        Ok(own) => own.stale(&[], now).or_else(|| own.behind(step)),
-        Err(error) => Some(format!("{error:#}")),
-    };
-    let Some(why) = why else { return Ok(()) };
-    let valid = own.ok().filter(|own| own.is_valid(now));
-    let mut refusals = Vec::new();
-    for server in &config.masters {
-        let asked = async {
-            match (&valid, &config.token) {
-                (Some(own), _) => {
-                    join::renew(dir, server, &own.credential, &own.ca, Role::Worker, &config.name).await.map(drop)
-                }
-                (None, Some(token)) => {
-                    let via = Join::new(server.clone(), token.clone());
-                    join::join(dir, &via, Role::Worker, &config.name, &[]).await.map(drop)
-                }
-                (None, None) => bail!(
-                    "set `token` in the worker's configuration (run `balsa token` against the cluster to print it)"
-                ),
-            }
-        };
-        match join::within(ISSUED_WITHIN, asked).await.flatten() {
-            Ok(()) => {
-                tracing::info!("renewed this worker's certificate: {why}");
-                return Ok(());
-            }
-            Err(error) => refusals.push(format!("{server}: {error:#}")),
-        }
-    }
-    bail!("{why}; {}", refusals.join("; "))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -229,6 +146,7 @@ mod tests {
     use objects::{json, record};
     use pki::Authority;
     use state::{LeaderId, Op, State, Txn};
+    use std::time::Duration;
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -6,8 +6,8 @@ use crate::encryption::Stored;
 use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity, RETIRED};
 use crate::image_source;
 use crate::join;
-use crate::renewal;
 use crate::startup::{Found, Rejection, Site};
+use crate::worker_certificate;
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
@@ -384,16 +384,9 @@ async fn serve(
         if found == Found::OlderCopy { site.record_unproven(&identity) } else { site.record(&identity) }
     });
     let ca = dir.ca()?;
-    let (announced, held) = (tokio::sync::watch::Sender::new(0), tokio::sync::watch::Sender::new(0));
-    let rotation = agent::Rotation { announced: announced.clone(), held: held.subscribe() };
     let session_master = tokio::sync::watch::Sender::new(config.masters.first().cloned().unwrap_or_default());
-    tokio::spawn(renewal::keep_worker(
-        dir.clone(),
-        config.clone(),
-        session_master.subscribe(),
-        announced.subscribe(),
-        held,
-    ));
+    let (rotation, session) = worker_certificate::Session::open(session_master.subscribe());
+    let mut retired = tokio::spawn(worker_certificate::keep(dir.clone(), config.clone(), session));
     let containers = containers(&config, &dir).await.map_err(|error| {
         if dir.is_read_only() { error.context(Rejection::ReadOnly { dir: dir.0.clone() }) } else { error }
     })?;
@@ -482,6 +475,10 @@ async fn serve(
     tokio::select! {
         signal = cli_support::stop_signal() => signal?,
         () = supervise(containers.daemon) => {}
+        Ok(()) = &mut retired => {
+            record_rejection(&dir, agent::Ended::Retired);
+            return Ok(agent::Ended::Retired);
+        }
         ended = &mut agent => {
             let ended = ended?;
             record_rejection(&dir, ended);

@@ -91,12 +91,14 @@ pub struct Options {
     pub session_thread: Option<tokio::runtime::Handle>,
 }
 
-/// Connects the session to the task that renews the worker's certificate. Both values are steps of a CA rotation.
+/// Connects the session to the task that renews the worker's certificate.
 pub struct Rotation {
-    /// The step that the masters are at.
+    /// The step of a CA rotation that the masters are at.
     pub announced: watch::Sender<u64>,
-    /// The step that the worker's certificate and CAs are at.
+    /// The step that the worker's certificate and CAs are at. It is sent again with each new certificate.
     pub held: watch::Receiver<u64>,
+    /// The known addresses of the masters while the worker has no session. Otherwise, it is empty.
+    pub unreached: watch::Sender<Vec<String>>,
 }
 
 /// What the runtime runs, as of its latest answer.

@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// Stop after the next step, to restart API clients or hand out kubeconfigs. Run the command again to continue.
     #[arg(long)]
     pause: bool,
-    /// Do not wait for this worker. It must join again afterward. Can be repeated.
+    /// Do not wait for this worker, which follows the rotation when it returns. Can be repeated.
     #[arg(long, value_name = "NAME")]
     skip_worker: Vec<String>,
     /// How long to wait for the members at each step.

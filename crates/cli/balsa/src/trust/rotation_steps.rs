@@ -38,6 +38,7 @@ pub(super) fn start(trust: &mut Trust, step: u64) -> Result<(), pki::Error> {
     let cluster = pki::cluster_of(&trust.signer.certificate)?;
     let Credential { certificate, key } =
         Authority::generate_named(&cluster, Some(&format!("rotation step {}", step + 1)))?.credential;
+    trust.extras.successions.push(pki::recovery::succession(&trust.signer, &certificate)?);
     trust.add_ca(Ca { certificate, key });
     Ok(())
 }

@@ -29,6 +29,7 @@ pub(crate) struct Origin {
     pub(crate) address: IpAddr,
     /// Of the worker's certificate.
     pub(crate) generation: u64,
+    pub(crate) key_digest: pki::KeyDigest,
 }
 
 /// The new `seen_at` and `also_at` of a node whose session comes from `source`.

@@ -58,7 +58,8 @@ impl Cluster {
 
     /// All nodes have the address at which `n1` is seen, so the others are behind NAT.
     async fn report(&mut self, n: u8, key: u8, phase: &str) -> Phase {
-        let (name, origin) = (format!("n{n}"), Origin { address: [192, 0, 2, n].into(), generation: 0 });
+        let (name, origin) =
+            (format!("n{n}"), Origin { address: [192, 0, 2, n].into(), generation: 0, key_digest: Default::default() });
         let report = pb::Tunnel { public_key: vec![key; 32].into(), phase: phase.into() };
         register(&self.front, (&name, &hello(n, "")), Some(origin), Some(&report)).await.unwrap();
         self.follow(Key::new(registry::NODE, "", &name));
@@ -68,7 +69,7 @@ impl Cluster {
     async fn join(&mut self, n: u8, capabilities: &str) {
         let (key, hello) = (Key::new(registry::NODE, "", &format!("n{n}")), hello(n, capabilities));
         let node = intake::own_node(&key.name, &hello).unwrap();
-        intake::hello(&self.front, self.front.store.view(), &key.name, &hello, node).await.unwrap();
+        intake::hello(&self.front, self.front.store.view(), &key.name, &hello, node, None).await.unwrap();
         self.follow(key.clone());
         self.report(n, n, "").await;
         crate::addresses::ensure(&self.front, &Default::default(), &key.name).await.unwrap();
@@ -238,7 +239,7 @@ async fn a_node_at_the_masters_site_gets_its_tunnel_address_once_a_remote_one_ha
         node["status"]["addresses"] = json!([{"type": "InternalIP", "address": address}]);
         cluster.put(key.clone(), node).await;
         let report = pb::Tunnel { public_key: vec![n; 32].into(), phase: "Enforced".into() };
-        let origin = Origin { address: source, generation: 0 };
+        let origin = Origin { address: source, generation: 0, key_digest: Default::default() };
         register(&cluster.front, (&key.name, &hello(n, "")), Some(origin), Some(&report)).await.unwrap();
         assert_eq!(
             cluster.front.store.view().get(&near).unwrap().value()["status"]["addresses"][0]["address"],

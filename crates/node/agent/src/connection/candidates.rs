@@ -73,6 +73,11 @@ impl<'a> Candidates<'a> {
         self.order.iter().map(|candidate| candidate.address.clone()).collect()
     }
 
+    /// The addresses of the last `list`.
+    pub(super) fn known(&self) -> Vec<String> {
+        self.order.iter().map(|candidate| candidate.address.clone()).collect()
+    }
+
     /// Records the address of the last `list` that has connected first.
     pub(super) fn record_connection(&mut self, address: &str) {
         let Some(position) = self.position(address) else { return };

@@ -94,13 +94,14 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
             Err(error) if error.metadata().contains_key(trust::RETIRED_METADATA) => return Ended::Retired,
             Err(error) => {
                 n_failures += 1;
+                report_unreached(shared, candidates.known());
                 candidates.record_failure(&master, n_failures > 1);
                 tracing::debug!(%master, %error, "failed to open a session");
                 if warn_at.take_if(|at| Instant::now() >= *at).is_some() {
                     if error.code() == tonic::Code::FailedPrecondition {
                         tracing::warn!(reason = error.message(), "a master rejects this worker");
                     } else {
-                        tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
+                        tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker was revoked");
                     }
                 }
             }
@@ -110,6 +111,12 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
         }
     }
     Ended::Stopped
+}
+
+fn report_unreached(shared: &Shared, masters: Vec<String>) {
+    if let Some(rotation) = &shared.options.rotation {
+        rotation.unreached.send_if_modified(|known| std::mem::replace(known, masters).is_empty() != known.is_empty());
+    }
 }
 
 fn from(message: from_worker::Message) -> pb::FromWorker {
@@ -214,6 +221,7 @@ async fn hold(
     let mut incoming = dial::on_session_thread(&shared.options, opening).await?;
     let thread = shared.options.session_thread.clone().unwrap_or_else(Handle::current);
     tracing::info!(%master, "session opened");
+    report_unreached(shared, Vec::new());
     shared.network.session.send_replace(Some(master.into()));
     if let Some(current) = &shared.options.session_master {
         current.send_replace(master.into());
