@@ -3,8 +3,12 @@
 use crate::Error;
 use crate::token::{Token, digest, fresh_secret};
 use authz::Role;
+use aws_lc_rs::hmac;
 use objects::Timestamp;
 use trust::{JoinToken, Lifetime, Trust};
+
+/// The lifetime of the default tokens of a new cluster.
+pub const DEFAULT_TTL_MS: i64 = 24 * 3_600_000;
 
 /// What a valid token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,15 @@ fn fresh(trust: &Trust, role: Role) -> Result<String, Error> {
     Ok(Token { role, secret: fresh_secret(), ca_digest: crate::tls::ca_digest(&trust.signer.certificate)? }.text())
 }
 
+/// The token that a host keeps in its configuration, for its first start and to replace a lost certificate. It does not
+/// expire, and is not stored. It is valid only for this name, until the name is revoked or the CA is rotated.
+pub fn of_host(trust: &Trust, role: Role, name: &str) -> Result<String, Error> {
+    let generation = trust.extras.revoked.get(&crate::common_name(role, name)).copied().unwrap_or(0);
+    let key = hmac::Key::new(hmac::HMAC_SHA256, trust.signer.key.as_bytes());
+    let tag = hmac::sign(&key, format!("Balsa host token\n{}\n{generation}\n{name}", role.name()).as_bytes());
+    Ok(Token { role, secret: hex::encode(tag), ca_digest: crate::tls::ca_digest(&trust.signer.certificate)? }.text())
+}
+
 /// Checks a token that a host presents to join under `name`.
 pub fn check(trust: &Trust, token: &Token, name: &str, now: Timestamp) -> Result<Grant, Rejection> {
     // Tokens are compared by digest, so that the time taken reveals nothing about the secret.
@@ -41,6 +54,9 @@ pub fn check(trust: &Trust, token: &Token, name: &str, now: Timestamp) -> Result
         Role::Worker => &trust.worker_token,
         Role::Admin | Role::Reader => return Err(Rejection::Unknown),
     };
+    if of_host(trust, token.role, name).is_ok_and(|own| digest(own.as_bytes()) == presented) {
+        return Ok(Grant { role: token.role, is_bound: false });
+    }
     let (expires, bound_to) = if digest(default.as_bytes()) == presented {
         (trust.extras.lifetimes.get(token.role.name()).map(|lifetime| lifetime.expires), None)
     } else {
@@ -145,5 +161,17 @@ mod tests {
             assert_eq!(bound(&trust, &token, "w", 0), Err(Rejection::Unknown));
         }
         assert_eq!(bound(&trust, &other, "v", 0), Ok(true));
+    }
+
+    #[test]
+    fn a_host_token_lasts_until_its_own_name_is_revoked() {
+        let mut trust = trust();
+        let own = of_host(&trust, Role::Worker, "w").unwrap();
+        revoke_worker(&mut trust, "v", Timestamp(1)).unwrap();
+        assert_eq!(bound(&trust, &own, "w", i64::MAX), Ok(false));
+        assert_eq!(bound(&trust, &own, "v", 0), Err(Rejection::Unknown));
+        assert_eq!(bound(&trust, &own.replace(".worker.", ".master."), "w", 0), Err(Rejection::Unknown));
+        revoke_worker(&mut trust, "w", Timestamp(1)).unwrap();
+        assert_eq!(bound(&trust, &own, "w", 0), Err(Rejection::Unknown));
     }
 }

@@ -238,9 +238,11 @@ pub fn init(args: &InitArgs) -> Result<()> {
         Some(worker) => {
             let own = host_port(draft.fields["address"].as_str().unwrap_or_default(), API_PORT);
             (worker.fields["address"], worker.fields["masters"]) = (draft.fields["address"].clone(), json!([own]));
-            // The worker is checked before the cluster is created, and then gets the cluster's token.
+            // The worker is checked before the cluster is created, and then gets its token.
             let created = worker.write(|_| create())?;
-            worker.fields["token"] = created.0.worker_token.as_str().into();
+            let trust = created.0.trust(&DataDir(created.1.data_dir.clone()).ca()?);
+            let name = worker.fields["name"].as_str().unwrap_or_default();
+            worker.fields["token"] = pki::join_tokens::of_host(&trust, Role::Worker, name)?.into();
             worker.write_with_key()?;
             created
         }
@@ -276,7 +278,7 @@ fn next_steps(config: &MasterConfig, tokens: &Bootstrap, has_worker: bool) -> St
     if public.is_some() {
         text += &format!("\nOr, on a worker in this host's network:\n{}", join(&server));
     }
-    text
+    text + "\nThese tokens expire a day after the master's first start. `balsa token` prints current ones.\n"
 }
 
 fn print_starts(first: &Draft, worker: Option<&Draft>) {
@@ -374,6 +376,8 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
     let peer = server.to_socket_addrs()?.next().with_context(|| format!("{server} has no address"))?;
     draft.locate(host, vip.map(|vip| vip.ip()), peer)?;
     let mut masters = cluster.api_addresses.clone();
+    // The given token can expire before the member first starts.
+    let token = if cluster.host_token.is_empty() { via.token } else { cluster.host_token };
     if role == Role::Master {
         let own =
             host_port(draft.fields["address"].as_str().unwrap_or_default(), vip.map_or(API_PORT, |vip| vip.port()));
@@ -387,7 +391,7 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
                 other.name
             );
         }
-        draft.fields["join"] = json!({"server": server, "token": via.token});
+        draft.fields["join"] = json!({"server": server, "token": token});
         draft.fields["profile"] = if cluster.profile.is_empty() { "lan" } else { &cluster.profile }.into();
         if let Some(port) = vip.map(|vip| vip.port()).filter(|port| *port != API_PORT) {
             draft.fields["apiPort"] = port.into();
@@ -407,7 +411,7 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
         if !cluster.vip.is_empty() && !masters.contains(&cluster.vip) {
             masters.push(cluster.vip);
         }
-        (draft.fields["masters"], draft.fields["token"]) = (masters.into(), via.token.into());
+        (draft.fields["masters"], draft.fields["token"]) = (masters.into(), token.into());
     }
     Ok((draft, cluster.cluster_id))
 }

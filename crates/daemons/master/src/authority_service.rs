@@ -170,6 +170,12 @@ impl CertificateAuthority for ClusterService {
             return Err(api_grpc::invalid("name", &request.name, "must be a lowercase DNS name"));
         }
         let certificate = self.sign(&trust, role, &request.name, &request.csr, not_after)?;
+        let mut host_token = String::new();
+        // Masters of feature level 6 do not accept one.
+        if !request.token.is_empty() && self.front.store.view().state().feature_level() >= 7 {
+            host_token = join_tokens::of_host(&trust, role, &request.name)
+                .map_err(|error| Status::internal(error.to_string()))?;
+        }
         let ready = node.iter().filter(|node| role == Role::Worker && node::condition(node, "Ready") == "True");
         Ok(Response::new(pb::IssueResponse {
             certificate,
@@ -180,7 +186,7 @@ impl CertificateAuthority for ClusterService {
             api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
             vip: self.vip.clone().unwrap_or_default(),
             profile: self.profile.clone(),
-            host_token: String::new(),
+            host_token,
             ready_node_addresses: ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect(),
         }))
     }

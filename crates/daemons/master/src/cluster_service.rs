@@ -9,6 +9,7 @@ use member::authority::{NAME, NAMESPACE, secret_key};
 use member::files::Bootstrap;
 use objects::{Status as ApiStatus, Value, json, registry};
 use pki::Credential;
+use pki::join_tokens::DEFAULT_TTL_MS;
 use protos::cluster as pb;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::Cluster;
@@ -60,16 +61,13 @@ pub(crate) async fn store_bootstrap(front: &Front, bootstrap: &Bootstrap, ca: &s
         request
     };
     let namespace = create(registry::NAMESPACE, json!({"metadata": {"name": NAMESPACE}}));
-    let secret = create(
-        registry::SECRET,
-        json!({
-            "metadata": {"name": NAME}, "type": "balsa.dev/cluster",
-            "stringData": {
-                "ca.crt": ca, "ca.key": bootstrap.ca_key,
-                "master-token": bootstrap.master_token, "worker-token": bootstrap.worker_token,
-            },
-        }),
-    );
+    let mut trust = bootstrap.trust(ca);
+    let lifetime = trust::Lifetime { expires: front.now().plus_ms(DEFAULT_TTL_MS), ttl_ms: DEFAULT_TTL_MS };
+    trust.extras.lifetimes =
+        [authz::Role::Master, authz::Role::Worker].map(|role| (role.name().into(), lifetime)).into();
+    let mut secret = json!({"metadata": {"name": NAME}, "type": "balsa.dev/cluster"});
+    trust.write(&mut secret).map_err(|error| ApiStatus::internal(error.to_string()))?;
+    let secret = create(registry::SECRET, secret);
     let mut data = json!(bootstrap.network);
     data[addresses::CLUSTER_CIDRS] = bootstrap.pod_cidrs.as_str().into();
     let network = control_plane::network_request(data);

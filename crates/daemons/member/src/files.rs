@@ -132,6 +132,18 @@ pub struct Bootstrap {
     pub network: std::collections::BTreeMap<String, String>,
 }
 
+impl Bootstrap {
+    /// What the new cluster trusts. `ca` is the certificate of `ca_key`.
+    pub fn trust(&self, ca: &str) -> trust::Trust {
+        trust::Trust {
+            signer: trust::Ca { certificate: ca.into(), key: self.ca_key.clone() },
+            master_token: self.master_token.clone(),
+            worker_token: self.worker_token.clone(),
+            extras: trust::Extras::default(),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct DataDir(pub PathBuf);
 
