@@ -177,8 +177,10 @@ impl Rest {
             Target::Resource(target) => {
                 let is_collection = target.name.is_empty() && request.method() != Method::POST;
                 let deprecation = self.deprecation(target.served.kind, is_collection);
+                let expiry =
+                    request.extensions().get::<front::listen::ExpiryWarning>().map(|warning| warning.0.clone());
                 let mut response = self.resource((identity, origin), target, request).await?;
-                if let Some(warning) = deprecation {
+                for warning in deprecation.into_iter().chain(expiry) {
                     warn(&mut response, &warning);
                 }
                 Ok(response)

@@ -102,6 +102,10 @@ pub trait Protocol: Send + Sync {
     fn serve(self: Arc<Self>, stream: CertifiedStream, client: Arc<Presented>, from: IpAddr) -> BoxFuture<'static, ()>;
 }
 
+/// A request extension: the caller's certificate or the cluster's CA expires soon.
+#[derive(Clone)]
+pub struct ExpiryWarning(pub String);
+
 /// A connection that fails when its certificate is withdrawn.
 pub type CertifiedStream = Revocable<Stream>;
 
@@ -305,12 +309,18 @@ async fn connection(stream: Stream, client: Client, served: Served, mut stop: wa
     let (Served { router, intake, requests, standing, .. }, peer) = (served, client.peer);
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let stream = Revocable::new(stream, client.presented.clone(), &standing);
+    let warning =
+        |user: &Presented| pki::expiry::warning(user, &standing.borrow().bundle, std::time::SystemTime::now());
+    let expiry = client.presented.as_deref().and_then(warning).map(ExpiryWarning);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(Caller(client.presented.as_ref().map(|presented| presented.identity.clone())));
         if let Some(presented) = &client.presented {
             request.extensions_mut().insert(presented.clone());
         }
         request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
+        if let Some(warning) = &expiry {
+            request.extensions_mut().insert(warning.clone());
+        }
         if client.is_retired {
             request.extensions_mut().insert(Retired);
         }

@@ -3,6 +3,7 @@
 //! There is no insecure mode: everything between masters, workers and users is mutual TLS from the
 //! first start.
 
+pub mod expiry;
 pub mod join_tokens;
 mod member_client;
 pub mod recovery;

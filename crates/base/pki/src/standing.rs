@@ -33,6 +33,12 @@ impl std::fmt::Display for KeyDigest {
 }
 
 impl Presented {
+    pub fn of_pem(pem: &str) -> Result<Presented, Error> {
+        let (_, pem) =
+            x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|error| Error::Read(error.to_string()))?;
+        Presented::parse(&pem.contents)
+    }
+
     pub fn parse(der: &[u8]) -> Result<Presented, Error> {
         let (_, certificate) =
             x509_parser::parse_x509_certificate(der).map_err(|error| Error::Read(error.to_string()))?;

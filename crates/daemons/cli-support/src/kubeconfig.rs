@@ -17,6 +17,8 @@ static LOGINS: Mutex<Vec<(String, Login)>> = Mutex::new(Vec::new());
 /// The files of those that authenticate with a certificate alone, by their cluster's CA.
 static FILES: Mutex<BTreeMap<String, FileVersion>> = Mutex::new(BTreeMap::new());
 
+static EXPIRY_WARNING: std::sync::Once = std::sync::Once::new();
+
 /// The kubeconfig from which `access` was read or derived, as it was then. `None` for a token login or a pipe.
 pub(crate) fn file_of(access: &Access) -> Option<FileVersion> {
     FILES.lock().unwrap_or_else(PoisonError::into_inner).get(&access.ca).cloned()
@@ -60,6 +62,10 @@ pub fn read(path: &Path) -> Result<Access> {
     if access.ca.is_empty() {
         let why = "neither certificate-authority-data nor certificate-authority is set";
         anyhow::bail!("cannot load kubeconfig {}: invalid kubeconfig: {why}", path.display());
+    }
+    let user = access.identity.as_ref().and_then(|identity| pki::Presented::of_pem(&identity.certificate).ok());
+    if let Some(warning) = user.and_then(|user| pki::expiry::warning(&user, &access.ca, std::time::SystemTime::now())) {
+        EXPIRY_WARNING.call_once(|| eprintln!("Warning: {warning}"));
     }
     if login.is_none()
         && let Ok(version) = version

@@ -106,6 +106,7 @@ pub(crate) fn start(dir: &DataDir, config: &MasterConfig, store: Store, outgoing
 impl Keeper {
     async fn run(mut self) {
         let (mut secrets, mut told, mut seen) = (self.store.watch(objects::registry::SECRET), Told::default(), None);
+        let mut told_admin = Told::default();
         let mut ticks = tokio::time::interval(CHECK_EVERY);
         loop {
             let is_due = tokio::select! {
@@ -116,6 +117,7 @@ impl Keeper {
             if is_due || revision != seen {
                 seen = revision;
                 told.take("master", tokio::task::block_in_place(|| self.refresh()));
+                told_admin.take("administrator", tokio::task::block_in_place(|| self.renew_admin()));
             }
         }
     }
@@ -135,6 +137,16 @@ impl Keeper {
             self.publish_standing();
         }
         renewed
+    }
+
+    fn renew_admin(&self) -> Result<()> {
+        // The master's own files show whether the stored CA is the one in use.
+        match Trust::of(&self.store.view()) {
+            Some(trust) if trust.bundle() == self.files.bundle => {
+                member::admin_kubeconfig::renew(&self.dir, &trust, std::time::SystemTime::now())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn publish_standing(&self) {

@@ -4,6 +4,7 @@
 #[macro_use]
 extern crate cli_support;
 
+pub mod admin_kubeconfig;
 mod api_config;
 pub mod authority;
 pub mod config;
