@@ -47,8 +47,8 @@ pub use request::{BearerToken, Body, Context, Options, Origin, Patch, Request, V
 pub use review::user_info;
 pub use step::{concluded, step};
 pub use write::{
-    bind_object, change, creation, deletion, predict, review_growth, review_resize, reviewed_creation, set_condition,
-    success, with_claims,
+    bind_object, change, creation, deletion, predict, review_deletion, review_growth, review_resize, reviewed_creation,
+    set_condition, success, with_claims,
 };
 
 /// The largest object stored, as in Kubernetes (etcd's request limit): 1.5 MiB.

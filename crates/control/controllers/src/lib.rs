@@ -71,6 +71,8 @@ pub enum Action {
         record: Arc<Record>,
         grace: Option<i64>,
         propagation: &'static str,
+        /// Admission reviews the deletion as one by this service account. `None`: it is not reviewed.
+        account: Option<&'static str>,
     },
     /// Actions that are applied in one transaction, and only if the objects in `reads` have not changed.
     Together {
@@ -114,6 +116,14 @@ impl Action {
         }
     }
 
+    /// The object that it deletes, if admission reviews that.
+    pub fn reviewed_deletion(&self) -> Option<&Record> {
+        match self {
+            Action::Delete { record, account: Some(_), .. } => Some(record),
+            _ => None,
+        }
+    }
+
     pub fn kind(&self) -> KindId {
         match self {
             Action::Create { kind, .. } => *kind,
@@ -149,7 +159,7 @@ impl Plan {
     }
 
     fn delete(&mut self, record: &Arc<Record>, grace: Option<i64>) {
-        self.actions.push(Action::Delete { record: record.clone(), grace, propagation: "Background" });
+        self.actions.push(Action::Delete { record: record.clone(), grace, propagation: "Background", account: None });
     }
 
     /// Applies the actions of another plan in one transaction, if the objects in `reads` have not changed.

@@ -146,7 +146,7 @@ impl Cluster {
             Action::Update { record, object } => {
                 record.key.kind != registry::EVENT && api::change(record, object.clone()).is_some()
             }
-            Action::Delete { record, grace, propagation } => {
+            Action::Delete { record, grace, propagation, .. } => {
                 let context = ApiContext { now: self.now, rng: &mut Rng::new(3) };
                 api::deletion(record, *grace, propagation, &context).is_some()
             }

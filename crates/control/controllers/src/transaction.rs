@@ -54,7 +54,12 @@ fn add(
             Some(op)
         }
         Action::Update { record, object } => api::change(&record, object),
-        Action::Delete { record, grace, propagation } => api::deletion(&record, grace, propagation, context),
+        Action::Delete { record, grace, propagation, account } => {
+            if let Some(account) = account {
+                api::review_deletion(&record, account, propagation, view, responses)?;
+            }
+            api::deletion(&record, grace, propagation, context)
+        }
         Action::Together { actions, reads } => {
             txn.checks.extend(reads.iter().map(|record| Check::At(record.key.clone(), record.header.revision)));
             return actions.into_iter().try_for_each(|action| add(action, view, context, responses, txn));
@@ -66,6 +71,12 @@ fn add(
 
 /// The event that reports why admission rejected an action.
 pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+    if let Action::Delete { record, account: Some(account), .. } = action {
+        // A terminating namespace accepts no event.
+        let namespace = view.get(&Key::new(registry::NAMESPACE, "", &record.key.namespace));
+        let about = namespace.filter(|namespace| namespace.header.deletion.is_some()).unwrap_or(record);
+        return Some(crate::event(view, about, account, Event::warning("FailedDelete", why), now));
+    }
     if let Some((claim, _)) = action.grown() {
         return Some(crate::event(view, claim, growth::COMPONENT, Event::warning(growth::FAILED, why), now));
     }

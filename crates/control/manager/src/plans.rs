@@ -1,4 +1,4 @@
-//! Carries out a controller's plan. Most actions are proposed in batches. A creation that a webhook reviews, or that
+//! Carries out a controller's plan. Most actions are proposed in batches. An action that a webhook reviews, or that
 //! draws on a quota, is admitted later, in growing groups.
 
 use crate::Meter;
@@ -32,6 +32,9 @@ pub(crate) struct Prepared {
 }
 
 fn place_of(action: &Action) -> Option<Key> {
+    if let Some(record) = action.reviewed_deletion() {
+        return Some(Key::new(record.key.kind, &record.key.namespace, ""));
+    }
     action.charged().map(|(kind, object)| Key::new(kind, Object::of(object).namespace(), ""))
 }
 
@@ -117,7 +120,8 @@ impl Prepared {
                 break;
             }
             // It is admitted when its quota has counted the previous group.
-            if place.as_ref().is_some_and(|place| api::quota::applies(&view, place)) {
+            let is_charged = action.reviewed_deletion().is_none();
+            if is_charged && place.as_ref().is_some_and(|place| api::quota::applies(&view, place)) {
                 prepared.add_single(action);
                 follows_single = true;
                 continue;
@@ -172,7 +176,12 @@ impl Prepared {
         let Prepared { mut batched, single, reports, mut result, .. } = self;
         let mut done: Vec<Result<(), Failure>> = Vec::new();
         let mut costs = vec![Duration::ZERO; single.len()];
-        while done.len() < single.len() && done.iter().all(Result::is_ok) {
+        // A denied deletion says nothing about the next object.
+        let is_passed = |(action, result): (&Action, &Result<(), Failure>)| match result {
+            Err(Failure::Admission(status)) => action.reviewed_deletion().is_some() && status.code < 500,
+            result => result.is_ok(),
+        };
+        while done.len() < single.len() && single.iter().zip(&done).all(is_passed) {
             let namespace = single.iter().find_map(place_of).map(|place| place.namespace).unwrap_or_default();
             let specs = Specs::of(&namespace, &front.store.view());
             let next = single.iter().zip(&mut costs).skip(done.len()).take(done.len().clamp(1, REVIEWS_MAX));

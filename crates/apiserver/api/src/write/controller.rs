@@ -39,6 +39,29 @@ pub fn reviewed_creation(
     run(Write::creation(&request, view, context, Writer::ReviewedController, object))
 }
 
+/// Runs the webhooks and policies for a deletion by the service account `account` of `kube-system`.
+pub fn review_deletion(
+    old: &Record,
+    account: &str,
+    propagation: &str,
+    view: &View,
+    responses: &Responses,
+) -> Result<(), Stop> {
+    let Some(kind) = crd::kind_by_id(view, old.key.kind).filter(|kind| hooks::may_apply(view, kind)) else {
+        return Ok(());
+    };
+    let mut request =
+        Request::new(Identity::service_account("kube-system", account), Verb::Delete, Served::stored(kind));
+    request.namespace = old.key.namespace.to_string();
+    request.name = old.key.name.to_string();
+    request.responses = responses.clone();
+    request.options.propagation = propagation.into();
+    let shown = crate::conversion::working_form(&request, view, old)?;
+    let attempt = hooks::Attempt { request: &request, view, operation: hooks::Operation::Delete, old: &shown };
+    attempt.mutate(&mut Value::Null, &mut Vec::new())?;
+    attempt.validate(&Value::Null, &mut Vec::new())
+}
+
 /// It charges no quota.
 pub(super) fn unreviewed_creation(
     object: Value,

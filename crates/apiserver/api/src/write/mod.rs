@@ -15,7 +15,7 @@ mod status;
 
 pub use bind::{bind_object, set_condition};
 pub use claims::with_claims;
-pub use controller::{change, creation, reviewed_creation};
+pub use controller::{change, creation, review_deletion, reviewed_creation};
 pub(crate) use delete::deleted_status;
 pub use delete::deletion;
 pub use resize::{review_growth, review_resize};

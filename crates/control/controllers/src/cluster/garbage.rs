@@ -18,6 +18,8 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
+/// The service account of this controller in Kubernetes. Policies and webhooks exempt it by that name.
+const ACCOUNT: &str = "generic-garbage-collector";
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 /// A pod bound by hand to a node that has not come yet waits for it this long.
@@ -136,7 +138,7 @@ fn as_dependent(record: &Arc<Record>, context: &mut Context, plan: &mut Plan) {
         () if has(record, FOREGROUND) || (fates.contains(&Fate::Waits) && has_dependents) => "Foreground",
         () => "Background",
     };
-    plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation });
+    plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation, account: Some(ACCOUNT) });
 }
 
 /// Whether an event with this message stands already: it need not be counted at every look.

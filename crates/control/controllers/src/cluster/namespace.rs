@@ -3,7 +3,8 @@
 //! Rules: kubernetes.io/docs/concepts/overview/working-with-objects/namespaces and
 //! …/architecture/garbage-collection; conditions as in the namespace's API reference.
 
-use crate::{Context, Definition, Plan};
+use crate::{Action, Context, Definition, Plan};
+use api::Stop;
 use objects::{Key, Timestamp, Value, ValueExt, json, registry};
 use std::collections::BTreeMap;
 
@@ -11,7 +12,12 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "namespace",
     primary: Some(registry::NAMESPACE),
     // A namespace may be empty once an object in it is deleted.
-    watches: &[(crate::ANY_KIND, |event, _| {
+    watches: &[(crate::ANY_KIND, |event, view| {
+        if [registry::ADMISSION_POLICY, registry::ADMISSION_POLICY_BINDING].contains(&event.key.kind) {
+            let deleted =
+                view.list(registry::NAMESPACE, "", None).filter(|namespace| namespace.header.deletion.is_some());
+            return deleted.map(|namespace| namespace.key.clone()).collect();
+        }
         let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
         let namespace = &event.key.namespace;
         Vec::from_iter((leaving && !namespace.is_empty()).then(|| Key::new(registry::NAMESPACE, "", namespace)))
@@ -25,6 +31,10 @@ const BURST_MAX: usize = 500;
 /// A deleted namespace stays unchanged for this long, counted from a whole second. Kubernetes waits 5 s, and clients rely
 /// on being able to read and finalize a namespace that they have just deleted.
 const LINGER_MS: i64 = 2_000;
+/// The service account of this controller in Kubernetes. Policies and webhooks exempt it by that name.
+const ACCOUNT: &str = "namespace-controller";
+/// A deletion that a policy has denied is tried again this often.
+const DENIED_RETRY_MS: i64 = 5_000;
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
@@ -32,6 +42,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(deleted) = record.header.deletion else { return plan };
     let (mut left, mut finalizers) = (BTreeMap::new(), BTreeMap::new());
     let mut more = false;
+    let mut denial = None;
     let has_pods = context.view.list(registry::POD, &key.name, None).next().is_some();
     for kind in crd::kinds(context.view).filter(|kind| kind.namespaced) {
         // Terminating pods keep their credentials, configuration and isolation (KEP-5080). Workloads are deleted with
@@ -39,13 +50,25 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         if has_pods && kind.id != registry::POD && kind.template.is_empty() {
             continue;
         }
+        let mut n_denied = 0;
         for object in context.view.list(kind.id, &key.name, None) {
             if object.header.deletion.is_none() {
-                match plan.actions.len() < BURST_MAX {
-                    true => plan.delete(object, None),
-                    false => more = true,
+                if plan.actions.len() >= BURST_MAX || n_denied >= BURST_MAX {
+                    more = true;
+                    continue;
                 }
-                continue;
+                // Webhooks are called when the plan is carried out.
+                match api::review_deletion(object, ACCOUNT, "Background", context.view, &Default::default()) {
+                    Err(Stop::Fail(status)) => {
+                        denial.get_or_insert(status.message);
+                        n_denied += 1;
+                    }
+                    Ok(()) | Err(Stop::Call(_)) => {
+                        let (record, account) = (object.clone(), Some(ACCOUNT));
+                        plan.actions.push(Action::Delete { record, grace: None, propagation: "Background", account });
+                        continue;
+                    }
+                }
             }
             // What has been deleted and is still there waits for somebody.
             *left.entry(kind.resource()).or_insert(0) += 1;
@@ -59,6 +82,9 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.wake_after(left_ms);
         return plan;
     }
+    if denial.is_some() {
+        plan.wake_after(DENIED_RETRY_MS);
+    }
     let deletes = !plan.actions.is_empty();
     let mut namespace = record.value();
     if left.is_empty() && !deletes && !more {
@@ -67,7 +93,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         namespace.set("spec.finalizers", kept);
     }
     if !deletes {
-        tell(&mut namespace, &left, &finalizers, context.now);
+        tell(&mut namespace, &left, &finalizers, denial, context.now);
     }
     if namespace != record.value() {
         plan.update(record, namespace);
@@ -80,7 +106,13 @@ fn listed(counts: &BTreeMap<String, i32>, verb: &str) -> String {
     parts.join(", ")
 }
 
-fn tell(namespace: &mut Value, left: &BTreeMap<String, i32>, finalizers: &BTreeMap<String, i32>, now: Timestamp) {
+fn tell(
+    namespace: &mut Value,
+    left: &BTreeMap<String, i32>,
+    finalizers: &BTreeMap<String, i32>,
+    denial: Option<String>,
+    now: Timestamp,
+) {
     let content = match left.is_empty() {
         true => ("False", "ContentRemoved", "All content successfully removed".to_string()),
         false => ("True", "SomeResourcesRemain", format!("Some resources are remaining: {}", listed(left, "has"))),
@@ -102,7 +134,10 @@ fn tell(namespace: &mut Value, left: &BTreeMap<String, i32>, finalizers: &BTreeM
         ),
         (
             "NamespaceDeletionContentFailure",
-            fine("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+            match denial {
+                Some(why) => ("True", "ContentDeletionFailed", format!("Failed to delete all resource types: {why}")),
+                None => fine("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+            },
         ),
         ("NamespaceContentRemaining", content),
         ("NamespaceFinalizersRemaining", held),

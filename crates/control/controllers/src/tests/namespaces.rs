@@ -110,3 +110,37 @@ fn other_objects_are_deleted_after_the_last_pod() {
     cluster.remove(&pod);
     assert_eq!((cluster.settle().n(registry::NETWORK_POLICY), cluster.get(&default_namespace())), (0, None));
 }
+
+#[test]
+fn a_policy_protects_objects_from_the_deletion_of_their_namespace_and_of_their_owner() {
+    let mut cluster = Cluster::new();
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"], "operations": ["DELETE"]});
+    let validation =
+        json!({"expression": "!request.userInfo.username.startsWith('system:serviceaccount:kube-system:')"});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    cluster.create(registry::ADMISSION_POLICY, json!({"metadata": {"name": "keep"}, "spec": spec}));
+    let spec = json!({"policyName": "keep", "validationActions": ["Deny"]});
+    cluster.create(registry::ADMISSION_POLICY_BINDING, json!({"metadata": {"name": "keep"}, "spec": spec}));
+    cluster.create(registry::NAMESPACE, json!({"metadata": {"name": "shop"}}));
+    cluster.create(registry::SECRET, json!({"metadata": {"name": "kept", "namespace": "shop"}}));
+    cluster.create(registry::CONFIG_MAP, json!({"metadata": {"name": "other", "namespace": "shop"}}));
+    let shop = Key::new(registry::NAMESPACE, "", "shop");
+    cluster.settle().delete(&shop, "");
+    cluster.later(10_000);
+    assert_eq!(cluster.view().list(registry::CONFIG_MAP, "shop", None).count(), 0);
+    assert!(cluster.get(&Key::new(registry::SECRET, "shop", "kept")).is_some());
+    assert!(conditions(&cluster.get(&shop).unwrap()).contains("ContentFailure=True ContentDeletionFailed"));
+
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
+    let owned = Key::new(registry::SECRET, "default", "owned");
+    cluster.create(
+        registry::SECRET,
+        json!({"metadata": {"name": "owned", "namespace": "default", "ownerReferences": [owner]}}),
+    );
+    let collection = cluster.look(&(Controller::named("garbage-collector").unwrap(), owned.clone())).actions.remove(0);
+    assert!(!cluster.perform(collection));
+
+    cluster.delete(&Key::new(registry::ADMISSION_POLICY_BINDING, "", "keep"), "");
+    cluster.later(10_000);
+    assert!(cluster.get(&shop).is_none() && cluster.get(&owned).is_none());
+}

@@ -164,6 +164,11 @@ fn expire(record: &Arc<Record>, job: Job, outcome: Condition, now: Timestamp, pl
     }
     match finished.plus_secs(job.spec().ttl_seconds_after_finished().unwrap_or(0)).since_ms(now) {
         left_ms @ 1.. => plan.wake_after(left_ms),
-        _ => plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation: "Foreground" }),
+        _ => plan.actions.push(Action::Delete {
+            record: record.clone(),
+            grace: None,
+            propagation: "Foreground",
+            account: None,
+        }),
     }
 }
