@@ -45,6 +45,7 @@ pub mod status;
 pub mod storage;
 pub mod stored;
 pub mod strategy;
+pub mod sysctls;
 pub mod time;
 pub mod token;
 pub mod validate;

@@ -299,6 +299,9 @@ pub struct WorkerConfig {
     /// Maximum number of processes and threads in one pod. Default: none; all pods share what `reserved.pids` leaves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<u32>,
+    /// The unsafe sysctls that pods may set, as names or as prefixes with a final `*`. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether pods can use the host's swap space. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_swap: bool,
@@ -753,6 +756,12 @@ impl WorkerConfig {
         if let Some(limit @ ..POD_PIDS_MIN) = self.pod_pids_limit {
             bail!("podPidsLimit: {limit} must be at least {POD_PIDS_MIN}; remove the field for no limit");
         }
+        if let Some(pattern) = self.allowed_unsafe_sysctls.iter().find(|one| !objects::sysctls::is_allowable(one)) {
+            bail!(
+                "allowedUnsafeSysctls: {pattern:?} does not belong to a pod's namespaces; use a name that starts with \
+                 net., kernel.shm, kernel.msg, kernel.sem or fs.mqueue."
+            );
+        }
         let kubelet_dir = self.kubelet_dir.clone().unwrap_or_else(|| agent::KUBELET_DIR.into());
         if !kubelet_dir.is_absolute() {
             bail!("kubeletDir: {kubelet_dir:?} must be an absolute path");
@@ -761,6 +770,7 @@ impl WorkerConfig {
             kubelet_dir: Some(kubelet_dir),
             drivers: Default::default(),
             pod_pids: self.pod_pids_limit.map(i64::from),
+            allowed_sysctls: self.allowed_unsafe_sysctls.clone(),
             pods_may_swap: self.pod_swap,
             reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
             shutdown_seconds,

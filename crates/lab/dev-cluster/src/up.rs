@@ -87,6 +87,7 @@ fn worker_config(
         reserved: Default::default(),
         max_pods: 110,
         pod_pids_limit: None,
+        allowed_unsafe_sysctls: Vec::new(),
         pod_swap: false,
         cloud_provider: None,
         shutdown_grace_seconds: None,

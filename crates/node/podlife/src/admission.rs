@@ -6,7 +6,7 @@
 
 use objects::needs::{HostPort, NodeChoice, Resources, add, host_ports, requests};
 use objects::selector::Labels;
-use objects::views::PodSpec;
+use objects::views::{Pod, PodSpec};
 use objects::{Timestamp, Value, ValueExt, json};
 
 /// The node as its worker knows it.
@@ -17,6 +17,8 @@ pub struct Node {
     pub allocatable: Resources,
     /// As the masters have them; `None` while nobody has told, and then nothing is refused for them.
     pub labels: Option<Labels>,
+    /// The patterns of the unsafe sysctls that pods may set.
+    pub allowed_sysctls: Vec<String>,
 }
 
 /// Why a pod is not run: the reason of its status, and a sentence.
@@ -34,6 +36,16 @@ pub fn is_admitted(pod: &Value) -> bool {
 
 /// Looks whether `pod` fits beside `others`, the pods that have a place here.
 pub fn admit<'a>(pod: &Value, others: impl Iterator<Item = &'a Value>, node: &Node) -> Result<(), Rejection> {
+    let mut sysctls = Pod::of(pod).spec().security_context().sysctls().iter().map(|sysctl| sysctl.name());
+    if let Some(name) = sysctls.find(|name| !objects::sysctls::is_allowed(name, &node.allowed_sysctls)) {
+        return Err(Rejection {
+            reason: "SysctlForbidden".into(),
+            message: format!(
+                "forbidden sysctl: {name:?} not allowlisted; add it to allowedUnsafeSysctls in the configuration of worker {}",
+                node.name
+            ),
+        });
+    }
     let (mut used, mut taken) = (Resources::new(), Vec::<HostPort>::new());
     for other in others {
         add(&mut used, &requests(other));

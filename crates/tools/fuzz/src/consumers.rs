@@ -107,7 +107,8 @@ fn specify(pod: &Record, view: &View) {
 
 /// Steps a pod with a runtime whose containers exit, and whose probes and hooks fail, at random.
 fn live(mut pod: Value, mut now: Timestamp, rng: &mut Rng) -> Value {
-    let node = podlife::Node { name: "a".into(), allocatable: Default::default(), labels: None };
+    let node =
+        podlife::Node { name: "a".into(), allocatable: Default::default(), labels: None, allowed_sysctls: Vec::new() };
     drop(podlife::admit(&pod, [&pod].into_iter(), &node));
     let usage = podlife::pressure::Usage { memory: 1 << 30, volumes: 1 << 30, ..Default::default() };
     podlife::pressure::over_limit(&pod, &usage);

@@ -120,6 +120,8 @@ pub struct HostOptions {
     pub drivers: plugins::csi::Drivers,
     /// The most processes and threads of one pod.
     pub pod_pids: Option<i64>,
+    /// The patterns of the unsafe sysctls that pods may set.
+    pub allowed_sysctls: Vec<String>,
     /// Pods can use the host's swap space.
     pub pods_may_swap: bool,
     /// A cloud controller manager initializes the Node.
@@ -334,7 +336,12 @@ pub(crate) fn for_admission(state: &State) -> podlife::Node {
     for (resource, inventory) in state.devices.plugins.inventories.borrow().iter() {
         allocatable.insert(resource.into(), inventory.all.len() as i64);
     }
-    podlife::Node { name: options.name.clone(), allocatable, labels: state.labels.lock().clone() }
+    podlife::Node {
+        name: options.name.clone(),
+        allocatable,
+        labels: state.labels.lock().clone(),
+        allowed_sysctls: state.options.host.allowed_sysctls.clone(),
+    }
 }
 
 /// The status with its conditions as of now.

@@ -10,6 +10,7 @@ fn node() -> Node {
         name: "n".into(),
         allocatable: allocatable.map(|(name, amount)| (name.into(), amount)).into(),
         labels: Some([("zone".into(), "a".into())].into()),
+        allowed_sysctls: vec!["net.core.*".into()],
     }
 }
 
@@ -145,4 +146,17 @@ fn a_pod_that_is_not_admitted_has_failed_and_never_runs() {
     assert!(status.at("containerStatuses").is_null(), "{status}");
     life.delete(30).settle();
     assert!(life.trace.ends_with("stopped\n"), "{}", life.trace);
+}
+
+#[test]
+fn an_unsafe_sysctl_needs_the_consent_of_the_node() {
+    let sets = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
+    check(
+        &["net.ipv4.tcp_syncookies", "net.core.somaxconn", "kernel.msgmax"].map(sets),
+        expect![[r#"
+            admitted
+            admitted
+            SysctlForbidden: forbidden sysctl: "kernel.msgmax" not allowlisted; add it to allowedUnsafeSysctls in the configuration of worker n
+        "#]],
+    );
 }

@@ -27,20 +27,6 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-const SAFE_SYSCTLS: [&str; 12] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
-];
 const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 const RESTRICTED_VOLUMES: [&str; 9] = [
     "configMap",
@@ -117,7 +103,7 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
     }
     let has_host_path = PodSpec::of(spec).volumes().iter().any(|volume| volume.host_path().is_set());
     checks.pod(has_host_path, "hostPath volumes", "must not use hostPath volumes");
-    let is_unsafe = |sysctl: Sysctl| !SAFE_SYSCTLS.contains(&sysctl.name());
+    let is_unsafe = |sysctl: Sysctl| !objects::sysctls::SAFE.contains(&sysctl.name());
     checks.pod(
         PodSpec::of(spec).security_context().sysctls().iter().any(is_unsafe),
         "forbidden sysctls",
