@@ -50,7 +50,7 @@ const WITH_VARIABLES: [&str; 9] = [
 /// The result of reading an Ingress.
 #[derive(Debug, Default)]
 pub struct Reading {
-    /// `None` if the Ingress has none of the annotations.
+    /// `None` if the Ingress has none of the annotations, and was not written for ingress-nginx.
     pub options: Option<Options>,
     /// A restriction cannot be applied, so no route may be served.
     pub is_closed: bool,
@@ -195,9 +195,16 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let class = class.map(|record| record.value()).unwrap_or_default();
     let unread: BTreeMap<String, String> = nginx_annotations(&class).chain(nginx_annotations(ingress)).collect();
     let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
+    let has_nginx_paths = annotations(Object::of(&class)).any(|(key, _)| key.starts_with(PREFIX));
+    // ingress-nginx redirects by default, and a site that was written for it relies on that.
+    let redirects_to_tls = has_nginx_paths
+        || Object::of(&class).name().contains("nginx")
+        || annotations(Object::of(ingress)).any(|(key, _)| key.starts_with(PREFIX));
+    if reader.unread.is_empty() && redirects_to_tls {
+        reader.reading.options = Some(Options { redirects_to_tls, keeps_underscores: true, ..Options::default() });
+    }
     if !reader.unread.is_empty() {
-        let has_nginx_paths = annotations(Object::of(&class)).any(|(key, _)| key.starts_with(PREFIX));
-        let mut options = Options { has_nginx_paths, ..Options::default() };
+        let mut options = Options { has_nginx_paths, redirects_to_tls, ..Options::default() };
         reader.replace_constants();
         routing::read(&mut reader, &mut options);
         access::read(&mut reader, &mut options);
@@ -226,5 +233,40 @@ fn check_paths(reader: &mut Reader, options: &Options) {
     }
     if let Some(path) = reader.paths().find(|path| !Pattern::location(path).is_valid()) {
         reader.close("use-regex", &format!("needs paths in RE2 syntax, which {path:?} is not"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::{KindId, Record, Revision};
+
+    struct Class(Arc<Record>);
+
+    impl Objects for Class {
+        fn get(&self, key: &Key) -> Option<&Arc<Record>> {
+            (self.0.key == *key).then_some(&self.0)
+        }
+
+        fn all(&self, _: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
+            Box::new(std::iter::empty())
+        }
+    }
+
+    #[test]
+    fn an_ingress_for_ingress_nginx_redirects_to_https_unless_it_declines() {
+        for (class, annotations, expected) in [
+            ("balsa", json!({}), false),
+            ("balsa", json!({"balsa.dev/hsts": "max-age=1"}), false),
+            ("balsa", json!({key_of("proxy-body-size"): "1m"}), true),
+            ("nginx", json!({}), true),
+            ("nginx", json!({key_of("ssl-redirect"): "false"}), false),
+        ] {
+            let stored = json!({"metadata": {"name": class}}).to_string().into();
+            let record = Record::restore(Key::new(registry::INGRESS_CLASS, "", class), Revision(1), stored).unwrap();
+            let ingress = json!({"metadata": {"annotations": annotations}, "spec": {"ingressClassName": class}});
+            let options = read(&ingress, &Class(Arc::new(record))).options;
+            assert_eq!(options.is_some_and(|options| options.redirects_to_tls), expected, "{ingress}");
+        }
     }
 }

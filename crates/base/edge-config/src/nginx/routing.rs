@@ -13,7 +13,8 @@ const CORS_HEADERS: &str =
 const CORS_MAX_AGE_S: u32 = 1_728_000;
 
 pub(super) fn read(reader: &mut Reader, options: &mut Options) {
-    options.redirects_to_tls = reader.flag("ssl-redirect");
+    options.redirects_to_tls =
+        reader.optional("ssl-redirect", super::settings::flag).unwrap_or(options.redirects_to_tls);
     options.always_redirects_to_tls = reader.flag("force-ssl-redirect");
     let permanent = redirect(reader, "permanent-redirect", 301);
     options.redirect = redirect(reader, "temporal-redirect", 302).or(permanent);

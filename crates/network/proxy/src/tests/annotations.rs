@@ -94,6 +94,9 @@ pub(super) async fn routes(settings: Value, ingresses: &[(&str, &str, &str)], ex
     let stored = Stored(record(registry::SECRET, "users", &json!({"metadata": {}, "data": data})).into());
     for (number, (path, service, annotations)) in ingresses.iter().enumerate() {
         let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
+        // The tests use plain HTTP, which an Ingress for ingress-nginx redirects by default.
+        let is_for_nginx = pairs.clone().any(|(name, _)| !name.contains('/'));
+        let pairs = is_for_nginx.then_some(("ssl-redirect", "false")).into_iter().chain(pairs);
         let key =
             |name: &str| if name.contains('/') { name.into() } else { format!("nginx.ingress.kubernetes.io/{name}") };
         let annotations: Value = pairs.map(|(name, value)| (key(name), value)).collect();
