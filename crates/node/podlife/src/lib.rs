@@ -7,6 +7,7 @@ mod admission;
 pub mod boot;
 mod ending;
 mod hooks;
+pub mod image_grants;
 mod images;
 pub mod pressure;
 mod probes;

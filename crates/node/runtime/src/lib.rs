@@ -309,6 +309,8 @@ pub struct SandboxInfo {
 /// An image that is here.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
+    /// Empty if the runtime has no images.
+    pub id: String,
     /// Who its processes run as, unless the pod says otherwise: a number, or a name.
     pub user: String,
     /// Its tags and digests, in full.

@@ -90,6 +90,14 @@ impl Task<'_> {
         containers.any(|one| one.name == container && one.image == image)
     }
 
+    /// The same, also in an earlier sandbox, as before a boot.
+    pub(super) fn is_restart(&self, container: &str, image: &str) -> bool {
+        let status = Pod::of(&self.assignment.pod).status();
+        let mut reported = status.init_container_statuses().iter().chain(status.container_statuses());
+        self.has_run(container, image)
+            || reported.any(|one| one.name() == container && one.image() == image && !one.container_id().is_empty())
+    }
+
     /// Whether the node has a copy of the image that this pod may use. Fails if the pod may not pull it either.
     pub(super) async fn has_usable_copy(&mut self, container: &str, name: &str) -> Result<bool, NotStarted> {
         let cached = self.inspect(name).await?;
@@ -98,7 +106,9 @@ impl Task<'_> {
                 let why = "an image of balsa.internal cannot be used by its ID; use its name";
                 return Err(NotStarted::Failed(Reason::InvalidImageName, why.into()));
             }
-            return Ok(cached.is_some());
+            let Some(cached) = cached else { return Ok(false) };
+            let is_allowed = self.shared.images.cache.allows(&self.assignment, name, &cached).await;
+            return is_allowed.map_err(|why| NotStarted::Failed(Reason::ImageInspect, why));
         }
         let image: oci::Image =
             name.parse().map_err(|why| NotStarted::Failed(Reason::InvalidImageName, format!("{name:?}: {why}")))?;

@@ -5,12 +5,36 @@
 use crate::Assignment;
 use crate::assigned::sources::entries;
 use base64::Engine;
+use objects::views::Object;
 use objects::{Value, ValueExt};
+use podlife::image_grants::Grant;
 use runtime::{Login, reference};
+use sha2::{Digest, Sha256};
 use std::path::Path;
 
+/// A login, and the grants that a pull with it earns.
+pub(crate) struct Credential {
+    pub(crate) login: Login,
+    pub(crate) grants: Vec<Grant>,
+}
+
+impl Credential {
+    fn of_secret(login: Login, secret: &Value) -> Credential {
+        let parts = objects::json!([login.username, login.password, login.identity_token]);
+        let digest = Sha256::digest(parts.to_string());
+        let uid = Object::of(secret).uid();
+        let mut grants = vec![Grant::Login(base64::engine::general_purpose::STANDARD.encode(digest))];
+        grants.extend((!uid.is_empty()).then(|| Grant::Secret(uid.into())));
+        Credential { login, grants }
+    }
+}
+
 /// The logins to try, most specific first within each Secret, and what is wrong with the Secrets that cannot be used.
-pub(crate) fn for_image(assignment: &Assignment, node_file: Option<&Path>, image: &str) -> (Vec<Login>, Vec<String>) {
+pub(crate) fn for_image(
+    assignment: &Assignment,
+    node_file: Option<&Path>,
+    image: &str,
+) -> (Vec<Credential>, Vec<String>) {
     let (mut logins, mut problems) = (Vec::new(), Vec::new());
     let image = reference::asked_for(image).unwrap_or_default();
     for name in assignment
@@ -20,16 +44,21 @@ pub(crate) fn for_image(assignment: &Assignment, node_file: Option<&Path>, image
         .map(|secret| secret.text("name"))
         .filter(|name| !name.is_empty())
     {
-        match assignment.find("Secret", name).map(registries) {
+        match assignment.find("Secret", name).map(|secret| (secret, registries(secret))) {
             None => problems.push(format!("the image pull Secret {name:?} does not exist")),
-            Some(None) => problems.push(format!(
+            Some((_, None)) => problems.push(format!(
                 "the image pull Secret {name:?} has no valid .dockerconfigjson; create it with kubectl create secret docker-registry"
             )),
-            Some(Some(registries)) => logins.extend(matching(&registries, &image)),
+            Some((secret, Some(registries))) => {
+                logins.extend(matching(&registries, &image).into_iter().map(|login| Credential::of_secret(login, secret)));
+            }
         }
     }
     match node_file.map(read_auth_file) {
-        Some(Ok(registries)) => logins.extend(matching(&registries, &image)),
+        Some(Ok(registries)) => {
+            let of_node = |login| Credential { login, grants: vec![Grant::Everyone] };
+            logins.extend(matching(&registries, &image).into_iter().map(of_node));
+        }
         Some(Err(why)) => problems.push(format!("the worker's registryAuthFile cannot be used: {why}")),
         None => {}
     }
@@ -127,7 +156,8 @@ mod tests {
         let pod = json!({"spec": {"imagePullSecrets": [{"name": "good"}, {"name": "bad"}, {"name": "gone"}]}});
         let (logins, problems) =
             for_image(&Assignment { pod, objects, ..Assignment::default() }, None, "r.example/team/app");
-        let pairs: Vec<_> = logins.iter().map(|login| (login.username.as_str(), login.password.as_str())).collect();
+        let pairs: Vec<_> =
+            logins.iter().map(|Credential { login, .. }| (login.username.as_str(), login.password.as_str())).collect();
         assert_eq!((pairs, problems.len()), (vec![("t", "p"), ("a", "b:c")], 2));
     }
 }

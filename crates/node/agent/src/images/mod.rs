@@ -1,6 +1,7 @@
 //! Images: got as a container's pull policy says, and removed when the disk fills up.
 
 pub(crate) mod built_in;
+pub(crate) mod cache;
 pub(crate) mod logins;
 pub(crate) mod pull;
 pub(crate) mod trial;
@@ -33,11 +34,12 @@ pub(crate) struct State {
     events: Events,
     /// `status.images` of the node.
     pub(crate) reported: Mutex<Vec<Value>>,
+    pub(crate) cache: cache::Cache,
 }
 
 impl State {
     pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events) -> State {
-        State { events, reported: Mutex::default(), options, pods, worlds }
+        State { events, reported: Mutex::default(), cache: cache::Cache::new(options.clone()), options, pods, worlds }
     }
 }
 
@@ -58,11 +60,6 @@ pub(crate) struct Pull {
     pub(crate) result: Option<Result<(), String>>,
 }
 
-/// CRI reports every pull failure with one code, so the registry's status is found only in containerd's text.
-fn is_denial(error: &str) -> bool {
-    ["401 Unauthorized", "403 Forbidden", "authoriz", "access denied"].iter().any(|sign| error.contains(sign))
-}
-
 impl Task<'_> {
     pub(crate) async fn inspect(&self, image: &str) -> Result<Option<Image>, NotStarted> {
         let told = self.shared.options.runtime.image(image).await;
@@ -72,32 +69,16 @@ impl Task<'_> {
     /// Starts pulling an image; the task is woken with the result.
     fn pull(&mut self, image: &str) {
         self.images.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
-        let (runtime, events) = (self.shared.options.runtime.clone(), self.events.clone());
-        let (logins, problems) =
-            crate::images::logins::for_image(&self.assignment, self.shared.options.registry_auth.as_deref(), image);
+        let (images, events) = (self.shared.images.clone(), self.events.clone());
+        let (logins, problems) = images.cache.logins(&self.assignment, image);
         for problem in problems {
             self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
         }
-        let (image, source) = (image.to_string(), self.shared.options.image_source.clone());
+        let image = image.to_string();
         tokio::spawn(crate::tasks::of_pod(async move {
-            if let Some(source) = source
-                && let Err(error) = source.configure().await
-            {
-                let result = Err(format!("cannot configure the registries: {error}"));
-                return drop(events.send(pod::Event::Pulled { image, result }).await);
-            }
-            let attempts = crate::images::pull::with_logins(&*runtime, &image, &logins);
-            let result = crate::images::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
+            let result = images.cache.pull(&image, &logins).await;
             drop(events.send(pod::Event::Pulled { image, result }).await);
         }));
-    }
-
-    /// Whether the local image came from a registry. An imported image has no repository digest.
-    async fn was_pulled(&self, image: &str) -> bool {
-        let (Ok(name), Ok(images)) = (reference::asked_for(image), self.shared.options.runtime.images().await) else {
-            return true;
-        };
-        images.iter().any(|stored| stored.names.contains(&name) && stored.names.iter().any(|name| name.contains('@')))
     }
 
     /// Sees to it that a container's image is here.
@@ -146,9 +127,9 @@ impl Task<'_> {
                 self.note("Normal", "Pulled", format!("Successfully pulled image {image:?} in {took}ms"), name);
                 Ok(())
             }
-            // A local image runs while its registry is unreachable. A pod that the registry denies must not get the
-            // copy that another pod's credentials pulled.
-            Err(error) if present && !(is_denial(&error) && self.was_pulled(image).await) => {
+            Err(error)
+                if present && self.shared.images.cache.stands_in(image, &error, self.is_restart(name, image)).await =>
+            {
                 let message = format!(
                     "Container image {image:?} already present on machine; failed to check for a newer image: {error}"
                 );

@@ -1,27 +1,38 @@
 //! One pull of an image: tries each login, and fails only if the download stops making progress.
 
-use runtime::{Login, Runtime};
+use super::logins::Credential;
+use podlife::image_grants::Grant;
+use runtime::Runtime;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(30);
 /// 20 checks are ten minutes. Unpacking a layer shows no progress, and a large one can take several minutes.
 const IDLE_CHECKS_MAX: u32 = 20;
 
-pub(crate) async fn with_logins(runtime: &dyn Runtime, image: &str, logins: &[Login]) -> Result<(), String> {
-    let mut result = runtime.pull_image(image, logins.first()).await;
-    for login in logins.iter().skip(1) {
-        if result.is_err() {
-            result = runtime.pull_image(image, Some(login)).await;
+/// Returns the grants that the pull has earned.
+pub(crate) async fn with_logins(
+    runtime: &dyn Runtime,
+    image: &str,
+    logins: &[Credential],
+) -> Result<Vec<Grant>, String> {
+    let mut result = Ok(vec![Grant::Everyone]);
+    if logins.is_empty() {
+        runtime.pull_image(image, None).await.map_err(|error| error.to_string())?;
+    }
+    for credential in logins {
+        result = runtime.pull_image(image, Some(&credential.login)).await.map(|()| credential.grants.clone());
+        if result.is_ok() {
+            break;
         }
     }
     result.map_err(|error| error.to_string())
 }
 
 /// Runs `pull` for as long as the number that `progress` returns keeps changing.
-pub(crate) async fn unless_stalled<F: Future<Output = u64>>(
-    pull: impl Future<Output = Result<(), String>>,
+pub(crate) async fn unless_stalled<T, F: Future<Output = u64>>(
+    pull: impl Future<Output = Result<T, String>>,
     progress: impl Fn() -> F,
-) -> Result<(), String> {
+) -> Result<T, String> {
     let stalled = async {
         let (mut last, mut idle) = (0, 0);
         while idle < IDLE_CHECKS_MAX {

@@ -2,7 +2,8 @@
 //!
 //! The master has admitted the pod. The rules are those of `Task::image`, so a failure here is a failure of the real start.
 
-use super::{built_in, is_denial, logins, pull};
+use super::built_in;
+use super::cache::Cache;
 use crate::connection::frames::{Failed, STDOUT};
 use crate::connection::masters::Incoming;
 use crate::{Assignment, Options};
@@ -40,23 +41,17 @@ fn settings(config: &[u8]) -> Result<String, String> {
 
 /// `name` is the full name that the pod asks for, and `known` are those of the cached image.
 fn digests(name: &str, known: &[String]) -> Vec<String> {
-    let tagged = name.split_once('@').map_or(name, |(tagged, _)| tagged);
-    let repository = tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(tagged, |(path, _)| path);
+    let repository = podlife::image_grants::repository(name);
     known.iter().filter_map(|one| Some(one.strip_prefix(repository)?.strip_prefix('@')?.to_string())).collect()
 }
 
-async fn download(options: &Options, assignment: &Assignment, image: &str) -> Result<(), String> {
-    if let Some(source) = &options.image_source {
-        source.configure().await.map_err(|error| format!("cannot configure the registries: {error}"))?;
-    }
-    let (logins, problems) = logins::for_image(assignment, options.registry_auth.as_deref(), image);
-    let attempts = pull::with_logins(&*options.runtime, image, &logins);
-    let pulled = pull::unless_stalled(attempts, || options.runtime.pull_progress()).await;
-    pulled.map_err(|error| [vec![error], problems].concat().join("; "))
+async fn download(cache: &Cache, assignment: &Assignment, image: &str) -> Result<(), String> {
+    let (logins, problems) = cache.logins(assignment, image);
+    cache.pull(image, &logins).await.map_err(|error| [vec![error], problems].concat().join("; "))
 }
 
 /// An error means that the result is unknown.
-async fn check(options: &Options, assignment: &Assignment) -> Result<Image, String> {
+async fn check(options: &Options, cache: &Cache, assignment: &Assignment) -> Result<Image, String> {
     let container = Pod::of(&assignment.pod).spec().containers().first().unwrap_or_default();
     let (image, policy) = (container.image(), container.image_pull_policy());
     let name = match reference::asked_for(image) {
@@ -68,16 +63,18 @@ async fn check(options: &Options, assignment: &Assignment) -> Result<Image, Stri
     if cached.as_ref().is_some_and(|cached| built_in::is_found_by_id(image, cached)) {
         return Ok(Image::Failure("an image of balsa.internal cannot be used by its ID; use its name".into()));
     }
-    if policy == "Never" && cached.is_none() {
+    let has_copy = match &cached {
+        Some(cached) => cache.allows(assignment, image, cached).await?,
+        None => false,
+    };
+    if policy == "Never" && !has_copy {
         return Ok(Image::Failure("the node does not have it, and its pull policy is Never".into()));
     }
-    if (policy == "Always" || cached.is_none())
-        && let Err(why) = download(options, assignment, image).await
+    if (policy == "Always" || !has_copy)
+        && let Err(why) = download(cache, assignment, image).await
+        && !(has_copy && cache.stands_in(image, &why, false).await)
     {
-        let was_pulled = |cached: &runtime::Image| cached.names.iter().any(|name| name.contains('@'));
-        if cached.as_ref().is_none_or(|cached| is_denial(&why) && was_pulled(cached)) {
-            return Ok(Image::Failure(why));
-        }
+        return Ok(Image::Failure(why));
     }
     let names = inspect().await?.unwrap_or_default().names;
     let config = options.runtime.image_config(image).await.map_err(|error| error.to_string())?;
@@ -88,6 +85,7 @@ async fn check(options: &Options, assignment: &Assignment) -> Result<Image, Stri
 /// The first frame from the master has the pod and its pull Secrets. The pull stops when the master closes the stream.
 pub(crate) async fn serve(
     options: &Options,
+    cache: &Cache,
     sender: &mpsc::Sender<Frame>,
     incoming: &mut Incoming<Frame>,
 ) -> Result<(), Failed> {
@@ -98,7 +96,7 @@ pub(crate) async fn serve(
     let _slot = slot.ok_or_else(|| (500, "the node is checking too many images; try again".to_string()))?;
     let assignment = Assignment { pod, objects, ..Assignment::default() };
     let image = tokio::select! {
-        image = check(options, &assignment) => image.map_err(|why| (500, why))?,
+        image = check(options, cache, &assignment) => image.map_err(|why| (500, why))?,
         _ = incoming.next() => return Ok(()),
     };
     let data = TryPodResponse { image: Some(image), ..TryPodResponse::default() }.encode_to_vec().into();

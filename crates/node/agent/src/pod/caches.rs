@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 fn files(dir: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
     let entries = [kept::folder(dir), kept::objects_dir(dir)].into_iter().flat_map(std::fs::read_dir).flatten();
     let pods: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    let paths = pods.into_iter().chain([dir.join(feed::FILE)]);
+    let paths = pods.into_iter().chain([feed::FILE, crate::images::cache::FILE].map(|name| dir.join(name)));
     paths.filter_map(|path| std::fs::read(&path).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| (path, bytes)))
 }
 

@@ -503,6 +503,7 @@ impl Runtime for ContainerdRuntime {
         let call = cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: image.into() }), verbose: false };
         let status = within(QUICK, self.image_client().image_status(request(call, QUICK))).await.map_err(failed)?;
         Ok(status.image.map(|image| Image {
+            id: image.id,
             user: match (image.uid, image.username.as_str()) {
                 (Some(uid), _) => uid.value.to_string(),
                 (None, "") => "0".into(),
