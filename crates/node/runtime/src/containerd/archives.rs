@@ -31,12 +31,16 @@ struct Imported {
     images: Vec<String>,
 }
 
-/// The images in the output of `ctr images import`. containerd 1 prints `unpacking NAME (DIGEST)`, and containerd 2 prints
-/// only abbreviated names, so a name that is new after the import counts as well.
-fn imported_names(output: &str, before: &[String], after: Vec<String>) -> Vec<String> {
-    let printed: BTreeSet<&str> = output.split_whitespace().collect();
-    let is_imported = |name: &String| printed.contains(name.as_str()) || !before.contains(name);
-    after.into_iter().filter(|name| !name.starts_with("sha256:")).filter(is_imported).collect()
+/// The images in the output of `ctr images import`. containerd 2 prints abbreviated names, so they are found by their
+/// digests in `listing`, which is from `ctr images list`.
+fn imported_names(output: &str, listing: &str) -> Vec<String> {
+    let printed: BTreeSet<&str> = output.split(|c: char| c.is_whitespace() || "()".contains(c)).collect();
+    let of_line = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let (name, digest) = (columns.next()?, columns.nth(1)?);
+        (digest.contains(':') && printed.contains(digest) && !name.starts_with("sha256:")).then(|| name.to_string())
+    };
+    listing.lines().filter_map(of_line).collect()
 }
 
 /// For each of `images` that has a tag: its name, and its `REPOSITORY@DIGEST`. `listing` is from `ctr images list`.
@@ -53,9 +57,13 @@ fn digest_names<'a>(listing: &'a str, images: &[String]) -> Vec<(&'a str, String
     listing.lines().filter_map(of_line).collect()
 }
 
+async fn ctr_list(socket: &Path) -> Result<String, Error> {
+    ctr(socket, &["images", "list"], CTR_MAX).await
+}
+
 /// A pull also names an image by its digest, which charts use to pin it. An import does not.
 async fn add_digest_names(socket: &Path, images: &mut Vec<String>) -> Result<(), Error> {
-    let listing = ctr(socket, &["images", "list"], CTR_MAX).await?;
+    let listing = ctr_list(socket).await?;
     for (name, by_digest) in digest_names(&listing, images) {
         if !images.contains(&by_digest) {
             ctr(socket, &["images", "tag", "--force", name, &by_digest], CTR_MAX).await?;
@@ -66,7 +74,6 @@ async fn add_digest_names(socket: &Path, images: &mut Vec<String>) -> Result<(),
 }
 
 async fn import(socket: &Path, file: &Path, decompressor: Option<&str>) -> Result<Vec<String>, Error> {
-    let before = image_names(socket).await?;
     let mut input = Stdio::from(std::fs::File::open(file).map_err(Error::io("opening", file))?);
     let mut _decompressing = None;
     if let Some(program) = decompressor {
@@ -84,7 +91,7 @@ async fn import(socket: &Path, file: &Path, decompressor: Option<&str>) -> Resul
     if !output.status.success() {
         return Err(Error::Failed(String::from_utf8_lossy(&output.stderr).trim().into()));
     }
-    Ok(imported_names(&String::from_utf8_lossy(&output.stdout), &before, image_names(socket).await?))
+    Ok(imported_names(&String::from_utf8_lossy(&output.stdout), &ctr_list(socket).await?))
 }
 
 /// Returns the names of all images of the archives. A file that fails is logged and does not affect the others.
@@ -119,7 +126,10 @@ pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTree
         };
         let (bytes, modified) = (metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
         let mut images = earlier.get(&name).map(|one| one.images.clone()).unwrap_or_default();
-        let is_unchanged = earlier.get(&name).is_some_and(|one| (one.bytes, one.modified) == (bytes, modified));
+        // With containerd 2, a worker of feature level 6 recorded no images for an archive whose images were present.
+        let is_unchanged = earlier
+            .get(&name)
+            .is_some_and(|one| (one.bytes, one.modified) == (bytes, modified) && !one.images.is_empty());
         let n_recorded = images.len();
         images.retain(|image| present.contains(image));
         if !is_unchanged || images.len() < n_recorded {
@@ -159,11 +169,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_imported_if_it_is_printed_or_new() {
-        let names = |text: &str| text.split(' ').map(String::from).collect::<Vec<_>>();
-        let output = "unpacking r/old:1 (sha256:aa)...done";
-        let found = imported_names(output, &names("r/old:1 r/other:1"), names("r/new:1 r/old:1 r/other:1 sha256:bb"));
-        assert_eq!(found, names("r/new:1 r/old:1"));
+    fn an_imported_image_is_found_in_the_output_of_each_version() {
+        let listing = "REF TYPE DIGEST SIZE\nr/shop-web:1 index sha256:aa 1 MiB\nr/other:1 index sha256:bb 1 MiB\n\
+            sha256:cc index sha256:aa 1 MiB";
+        for output in ["unpacking r/shop-web:1 (sha256:aa)...done", "r/shop web:1 \tsaved\nindex sha256:aa\nImporting"]
+        {
+            assert_eq!(imported_names(output, listing), ["r/shop-web:1"]);
+        }
     }
 
     #[tokio::test]
