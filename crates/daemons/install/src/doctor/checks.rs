@@ -197,8 +197,8 @@ fn disk_pressure(worker: &WorkerConfig) -> Option<Finding> {
         .then(|| Finding::new(Level::Warning, "disk", message, "Free some space, or lower eviction.diskAvailable."))
 }
 
-/// The 99th percentile of overwriting and syncing a block, as the Raft log does, for at most three seconds.
-fn sync_latency(directory: &Path) -> io::Result<Duration> {
+/// The sorted times of overwriting and syncing a block, as the Raft log does, for at most three seconds.
+fn sync_times(directory: &Path) -> io::Result<Vec<Duration>> {
     let (file, started, mut times) = (tempfile::tempfile_in(directory)?, Instant::now(), Vec::new());
     file.write_all_at(&[1; 4096], 0).and_then(|()| file.sync_all())?;
     while times.is_empty() || times.len() < 200 && started.elapsed() < Duration::from_secs(3) {
@@ -207,7 +207,7 @@ fn sync_latency(directory: &Path) -> io::Result<Duration> {
         times.push(began.elapsed());
     }
     times.sort();
-    Ok(times[times.len() * 99 / 100])
+    Ok(times)
 }
 
 fn sync(master: &MasterConfig) -> Finding {
@@ -220,8 +220,8 @@ fn sync(master: &MasterConfig) -> Finding {
             "Move dataDir to a disk.",
         );
     }
-    match sync_latency(directory) {
-        Ok(latency) => rate_sync(latency, &master.profile),
+    match sync_times(directory) {
+        Ok(times) => rate_sync(&times, &master.profile),
         Err(error) => {
             let message = format!("cannot write in {}: {error}", directory.display());
             Finding::new(Level::Error, "disk", message, "Run as root, or change dataDir.")
@@ -229,7 +229,10 @@ fn sync(master: &MasterConfig) -> Finding {
     }
 }
 
-fn rate_sync(latency: Duration, profile: &str) -> Finding {
+/// A few stalls cause at most a warning. An error needs a disk that is slow most of the time.
+fn rate_sync(times: &[Duration], profile: &str) -> Finding {
+    let percentile = |percent: usize| times.get(times.len() * percent / 100).copied().unwrap_or_default();
+    let latency = percentile(99);
     let message = format!("a sync takes up to {:.1} ms (99th percentile)", latency.as_secs_f64() * 1000.0);
     match (latency.as_millis(), profile) {
         (0..50, _) | (50..250, "slow-disk" | "wan") => Finding::ok("disk", message),
@@ -240,7 +243,7 @@ fn rate_sync(latency: Duration, profile: &str) -> Finding {
             "Use a faster disk, or set `profile: slow-disk` on all masters.",
         ),
         _ => Finding::new(
-            Level::Error,
+            if percentile(75).as_millis() < 50 { Level::Warning } else { Level::Error },
             "disk",
             message,
             "Move dataDir to a faster disk that other programs do not saturate.",
@@ -402,7 +405,9 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_rated_by_the_profile() {
-        let rate = |ms, profile| rate_sync(Duration::from_millis(ms), profile).level;
+        let rate = |ms, profile| rate_sync(&[Duration::from_millis(ms)], profile).level;
+        let with_stalls = [vec![Duration::from_millis(1); 198], vec![Duration::from_millis(400); 2]].concat();
+        assert_eq!(rate_sync(&with_stalls, "lan").level, Level::Warning);
         assert_eq!(
             [rate(5, ""), rate(80, "lan"), rate(80, "slow-disk"), rate(300, "wan")],
             [Level::Ok, Level::Warning, Level::Ok, Level::Error]
