@@ -7,6 +7,7 @@ mod administrator;
 pub mod doctor;
 pub mod encryption;
 mod host;
+mod ranges;
 pub mod setup;
 
 use anyhow::{Context, Result};

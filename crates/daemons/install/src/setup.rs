@@ -1,6 +1,6 @@
 //! `balsa init` and `balsa join`: write a host's configuration and print the next step.
 
-use crate::{CONFIG_DIR, Config, host};
+use crate::{CONFIG_DIR, Config, host, ranges};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::progress::Progress;
@@ -74,7 +74,7 @@ pub struct InitArgs {
     /// Timing profile: lan, wan or slow-disk. Default: lan.
     #[arg(long)]
     profile: Option<String>,
-    /// Comma-separated CIDRs for pod addresses. Default: 10.224.0.0/11.
+    /// Comma-separated CIDRs for pod addresses. Default: 10.224.0.0/11, or another range if this host has a route or a DNS server in that one.
     #[arg(long)]
     pod_network: Option<String>,
     /// Addresses for LoadBalancer Services, such as 10.0.0.200-10.0.0.249.
@@ -191,6 +191,13 @@ impl Draft {
         if let Some(public) = self.fields["publicAddress"].as_str() {
             println!("  public address {public}");
         }
+        for (label, key) in
+            [("pod network", "podNetwork"), ("Service range", "serviceNetwork"), ("pod traffic", "networkEncryption")]
+        {
+            if let Some(value) = self.fields[key].as_str() {
+                println!("  {label:14} {value}");
+            }
+        }
         println!("  configuration  {path}");
         println!("  data           {}", text(&self.fields["dataDir"]));
         println!(
@@ -215,9 +222,13 @@ pub fn init(args: &InitArgs) -> Result<()> {
     let mut draft = Draft::new(Role::Master, &args.host)?;
     // An address for documentation, which selects the default route.
     draft.locate(&args.host, args.vip, ([192, 0, 2, 1], API_PORT).into())?;
-    for (key, value) in
-        [("profile", &args.profile), ("podNetwork", &args.pod_network), ("loadBalancerPool", &args.load_balancer_pool)]
-    {
+    let ranges = ranges::choose(args.pod_network.as_deref(), &ranges::of_site()?)?;
+    for (key, value) in [
+        ("profile", &args.profile),
+        ("podNetwork", &ranges.pods),
+        ("serviceNetwork", &ranges.services),
+        ("loadBalancerPool", &args.load_balancer_pool),
+    ] {
         if let Some(value) = value {
             draft.fields[key] = value.as_str().into();
         }

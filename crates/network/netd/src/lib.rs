@@ -27,7 +27,7 @@ mod stranded;
 pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of, networks, source_for};
 pub use proxy::Ports as IngressPorts;
-pub use route_watch::RouteWatch;
+pub use route_watch::{RouteWatch, foreign_routes};
 
 use mesh::config::Masters;
 use netplan::host::{Host, Link};

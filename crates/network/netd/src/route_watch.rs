@@ -3,7 +3,8 @@
 //! systemd-networkd removes the routes that it does not know whenever it configures a link. The kernel removes them
 //! with a link's address, without a notification; they can be added again when the link's own route returns.
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use ipnet::IpNet;
 use netlink_packet_core::NetlinkPayload;
 use netplan::host::ROUTE_PROTOCOL;
 use proxy::listeners::Task;
@@ -11,6 +12,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::RuleAttribute;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -45,6 +47,29 @@ impl RouteWatch {
     pub async fn disturbed(&self) {
         self.disturbed.notified().await;
     }
+}
+
+/// The destinations of the host's routes in all tables, apart from those of a worker.
+pub async fn foreign_routes() -> std::io::Result<Vec<IpNet>> {
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    let _connection = Task::spawn(connection);
+    let own_links = [netplan::BRIDGE, netplan::TUNNEL, "lo"].map(|name| nix::net::if_::if_nametoindex(name).ok());
+    let destination = |route: &RouteMessage| {
+        let is_on_own_link =
+            |one: &RouteAttribute| matches!(one, RouteAttribute::Oif(link) if own_links.contains(&Some(*link)));
+        if is_own(route) || route.attributes.iter().any(is_on_own_link) {
+            return None;
+        }
+        let address = route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(v4)) => Some(IpAddr::from(*v4)),
+            RouteAttribute::Destination(RouteAddress::Inet6(v6)) => Some(IpAddr::from(*v6)),
+            _ => None,
+        })?;
+        IpNet::new(address, route.header.destination_prefix_length).ok()
+    };
+    let all = handle.route().get(RouteMessage::default()).execute();
+    let routes: Vec<RouteMessage> = all.try_collect().await.map_err(std::io::Error::other)?;
+    Ok(routes.iter().filter_map(destination).collect())
 }
 
 async fn report(mut changes: impl Stream<Item = bool> + Unpin, disturbed: Arc<Notify>) {
