@@ -53,6 +53,25 @@ pub(crate) fn check_own(address: &str) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn is_public(address: &IpAddr) -> bool {
+    !(mesh::is_private(*address) || address.is_loopback() || address.is_unspecified())
+}
+
+/// Rejects a worker at `own` that would send plain pod traffic over public networks. It reaches the cluster at `peer`.
+pub(crate) fn check_plain_path(own: Option<IpAddr>, peer: IpAddr) -> Result<()> {
+    if own == Some(peer) || peer.is_loopback() {
+        return Ok(());
+    }
+    if let Some(public) = own.into_iter().chain([peer]).find(is_public) {
+        bail!(
+            "the cluster's network is not encrypted, and {public} is a public address, so others could read and forge \
+             pod traffic (nothing was changed). Run `balsa network encryption on` first. If the path between the hosts \
+             is private, pass --allow-plain-network"
+        );
+    }
+    Ok(())
+}
+
 /// Routes to pods would hide a host whose address is in the pod network.
 pub(crate) fn check_pod_network(networks: &str, address: &str) -> Result<()> {
     let mut networks = networks.split(',').filter_map(|text| text.trim().parse::<IpNet>().ok());
@@ -125,5 +144,12 @@ mod tests {
             let other = Interface { name: name.into(), address: "172.17.0.1/16".parse().unwrap(), is_running };
             assert_eq!(choose(&[uplink, other], None, None).unwrap().to_string(), "fd00::1", "{name}");
         }
+    }
+
+    #[test]
+    fn plain_traffic_stays_between_private_addresses() {
+        let is_allowed = |own: &str, peer: &str| check_plain_path(own.parse().ok(), peer.parse().unwrap()).is_ok();
+        assert!(is_allowed("10.0.0.2", "10.0.0.1") && is_allowed("203.0.113.1", "203.0.113.1"));
+        assert!(!is_allowed("203.0.113.2", "10.0.0.1") && !is_allowed("10.0.0.2", "203.0.113.1"));
     }
 }

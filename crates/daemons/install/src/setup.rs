@@ -80,9 +80,10 @@ pub struct InitArgs {
     /// Addresses for LoadBalancer Services, such as 10.0.0.200-10.0.0.249.
     #[arg(long)]
     load_balancer_pool: Option<String>,
-    /// Encrypt the traffic between nodes with WireGuard. Workers can then run behind NAT.
-    #[arg(long)]
-    encrypt_network: bool,
+    /// Encrypt the traffic between nodes with WireGuard. Workers can then run behind NAT. Default: true if this host's
+    /// address is public, or with --public-address.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    encrypt_network: Option<bool>,
 }
 
 #[derive(clap::Args)]
@@ -93,6 +94,9 @@ pub struct JoinArgs {
     /// A join token from `balsa token`. It determines whether this host becomes a master or a worker.
     #[arg(long, env = "BALSA_TOKEN", hide_env_values = true)]
     token: String,
+    /// Join a cluster whose network is not encrypted, although pod traffic would then travel between public addresses.
+    #[arg(long)]
+    allow_plain_network: bool,
     #[command(flatten)]
     host: HostArgs,
 }
@@ -157,6 +161,14 @@ impl Draft {
             self.fields["vip"] = json!({"address": vip, "prefix": link.address.prefix_len(), "interface": link.name});
         }
         Ok(())
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        Some((self.fields["address"].as_str()?, 0).to_socket_addrs().ok()?.next()?.ip())
+    }
+
+    fn has_public_address(&self) -> bool {
+        self.address().is_some_and(|address| host::is_public(&address))
     }
 
     /// Writes the file, and removes it again unless it is valid and `finish` succeeds.
@@ -233,7 +245,7 @@ pub fn init(args: &InitArgs) -> Result<()> {
             draft.fields[key] = value.as_str().into();
         }
     }
-    if args.encrypt_network {
+    if args.encrypt_network.unwrap_or(args.host.public_address.is_some() || draft.has_public_address()) {
         draft.fields["networkEncryption"] = objects::encryption::WIREGUARD.into();
     }
     let create = || {
@@ -319,9 +331,9 @@ fn with_port(address: &str) -> Result<String> {
 pub fn join(args: &JoinArgs) -> Result<()> {
     let (server, scratch) = (with_port(&args.server)?, tempfile::tempdir()?);
     let scratch_dir = DataDir(scratch.path().into());
-    let (draft, cluster_id) = draft_joining(&args.host, server.clone(), &args.token, &scratch_dir)?;
-    let worker =
-        if args.host.worker { Some(join_with_worker(&draft, &args.host, server, &scratch_dir)?) } else { None };
+    let (draft, cluster_id) =
+        draft_joining(&args.host, server.clone(), &args.token, &scratch_dir, args.allow_plain_network)?;
+    let worker = if args.host.worker { Some(join_with_worker(&draft, args, server, &scratch_dir)?) } else { None };
     if worker.is_none() {
         draft.write_with_key()?;
     }
@@ -331,14 +343,15 @@ pub fn join(args: &JoinArgs) -> Result<()> {
 }
 
 /// Writes both configurations or neither, and a kubeconfig as `init` does. `scratch` has a master's certificate.
-fn join_with_worker(master: &Draft, host: &HostArgs, server: String, scratch: &DataDir) -> Result<Draft> {
+fn join_with_worker(master: &Draft, args: &JoinArgs, server: String, scratch: &DataDir) -> Result<Draft> {
     if master.role != Role::Master {
         bail!(
             "--worker adds a worker to a master, so it needs the master token; omit it for a host that is only a worker"
         );
     }
     let admin = crate::administrator::Administrator::issue(&server, scratch)?;
-    let (mut worker, _) = draft_joining(&host.of_worker(), server, &admin.worker_token()?, scratch)?;
+    let (mut worker, _) =
+        draft_joining(&args.host.of_worker(), server, &admin.worker_token()?, scratch, args.allow_plain_network)?;
     master.write(|config| {
         let Config::Master(config) = config else { bail!("the configuration is not a master's") };
         config.key_file().keys_for(&Stored::Nothing)?;
@@ -352,29 +365,40 @@ fn join_with_worker(master: &Draft, host: &HostArgs, server: String, scratch: &D
     Ok(worker)
 }
 
+/// The first master may still be starting, so this tries again.
+async fn ask_cluster(
+    scratch_dir: &DataDir,
+    via: &Join,
+    role: Role,
+    name: &str,
+) -> Result<protos::cluster::IssueResponse> {
+    let started = std::time::Instant::now();
+    loop {
+        match member::join::within(JOIN_TIMEOUT, member::join::join(scratch_dir, via, role, name, &[])).await.flatten()
+        {
+            Err(error) if !error.is::<member::join::Refused>() && started.elapsed() < JOIN_TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Returns the configuration and the cluster's ID. The certificate that this writes to `scratch_dir` only proves the token.
 /// The member requests its own when it starts.
-fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &DataDir) -> Result<(Draft, String)> {
+fn draft_joining(
+    host: &HostArgs,
+    server: String,
+    token: &str,
+    scratch_dir: &DataDir,
+    allows_plain: bool,
+) -> Result<(Draft, String)> {
     let role = Token::parse(token).context("--token")?.role;
     let mut draft = Draft::new(role, host)?;
     let (via, name) =
         (Join::new(server.clone(), token.trim().into()), draft.fields["name"].as_str().unwrap_or_default());
     let progress = Progress::start("Contacting the cluster");
-    let asked = async {
-        // The first master may still be starting.
-        let started = std::time::Instant::now();
-        loop {
-            match member::join::within(JOIN_TIMEOUT, member::join::join(scratch_dir, &via, role, name, &[]))
-                .await
-                .flatten()
-            {
-                Err(error) if !error.is::<member::join::Refused>() && started.elapsed() < JOIN_TIMEOUT => {
-                    tokio::time::sleep(Duration::from_millis(500)).await;
-                }
-                result => return result,
-            }
-        }
-    };
+    let asked = ask_cluster(scratch_dir, &via, role, name);
     let cluster = cli_support::multi_thread("join", 1)?.block_on(asked).with_context(|| {
         format!(
             "cannot join through {server} (nothing was changed); check the token, that a master is running there, and \
@@ -408,6 +432,9 @@ fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &Dat
             draft.fields["apiPort"] = port.into();
         }
     } else {
+        if cluster.has_plain_network && !allows_plain {
+            host::check_plain_path(draft.address(), peer.ip())?;
+        }
         let others = &cluster.ready_node_addresses;
         if !others.is_empty() && !others.iter().any(|address| *address == draft.fields["address"]) {
             bail!(
@@ -465,7 +492,7 @@ mod tests {
             profile: None,
             pod_network: None,
             load_balancer_pool: None,
-            encrypt_network: true,
+            encrypt_network: None,
         };
         DataDir::create(&path("data-worker")).unwrap().write("photo.jpg", "").unwrap();
         assert!(init(&args).is_err() && !path("data").exists() && !path("etc/worker.yaml").exists());

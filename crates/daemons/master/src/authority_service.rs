@@ -187,6 +187,7 @@ impl CertificateAuthority for ClusterService {
             vip: self.vip.clone().unwrap_or_default(),
             profile: self.profile.clone(),
             host_token,
+            has_plain_network: !objects::encryption::Settings::of(&self.front.store.view()).is_on,
             ready_node_addresses: ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect(),
         }))
     }

@@ -167,9 +167,7 @@ impl Sites {
         if first.is_worker {
             words += " --worker";
         }
-        if topology.layout.event != Event::SwitchOn {
-            words += " --encrypt-network";
-        }
+        words += &format!(" --encrypt-network={}", topology.layout.event != Event::SwitchOn);
         output(&mut self.set_up_command(first, &words)).unwrap()
     }
 
@@ -179,18 +177,19 @@ impl Sites {
             printed.lines().filter_map(|line| line.strip_prefix("  balsa ")).filter(|line| line.starts_with("join ")),
         );
         let is_public = self.topology.joins_publicly(host);
+        let plain = if self.topology.layout.event == Event::SwitchOn { " --allow-plain-network" } else { "" };
         if host.is_master {
-            return commands[0].replace(" --worker", "");
+            return commands[0].replace(" --worker", "") + plain;
         }
         let command = if is_public { commands[1] } else { commands[commands.len() - 1] };
         if self.topology.balancer().is_none() {
-            return command.into();
+            return format!("{command}{plain}");
         }
         let address = match self.topology.public_api() {
             Some((public, port)) if is_public => format!("{public}:{port}"),
             _ => self.topology.private_api().to_string(),
         };
-        format!("join {address} --token {}", command.rsplit(' ').next().unwrap())
+        format!("join {address} --token {}{plain}", command.rsplit(' ').next().unwrap())
     }
 
     /// Adds what the guide says, and what lets several workers share this machine.

@@ -1,6 +1,7 @@
 //! Checks the encrypted network: that nodes with public addresses use it, and that its ports are open.
 
 use super::{Finding, Level, firewall};
+use crate::host::is_public;
 use anyhow::Result;
 use cli_support::rest::Rest;
 use member::config::{MasterConfig, WorkerConfig};
@@ -17,10 +18,6 @@ const CHECK: &str = "network";
 /// Two rounds of requests for the node's public endpoint.
 const PROBE_TIME: Duration = Duration::from_millis(3_500);
 const LISTED_MAX: usize = 5;
-
-fn is_public(address: &IpAddr) -> bool {
-    !(mesh::is_private(*address) || address.is_loopback() || address.is_unspecified())
-}
 
 fn list(items: impl Iterator<Item: ToString>) -> Option<String> {
     let items = Vec::from_iter(items.take(LISTED_MAX + 1).map(|item| item.to_string()));
