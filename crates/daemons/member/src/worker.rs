@@ -264,7 +264,10 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     if config.image_archives.is_some() && !archives.is_dir() {
         tracing::error!(directory = %archives.display(), "imageArchives: the directory does not exist");
     }
+    let helpers = Daemon::helpers(&dir.path("containerd"));
+    runtime::containerd::install_helper(&helpers)?;
     let runtime = ContainerdRuntime::new(ContainerdOptions {
+        helpers,
         pinned: runtime::containerd::archives::import_all(&socket, &archives, &dir.path("image-archives.json")).await,
         socket,
         worker: config.name.clone(),

@@ -213,6 +213,7 @@ async fn containerd_keeps_the_contract() {
         socket: socket.clone(),
         worker: "worker-1".into(),
         cgroup_parent: contained.cgroup.clone(),
+        helpers: Daemon::helpers(&dir.path().join("containerd")),
         pipes: contained.state.join("exec"),
         host_ip: "127.0.0.1".into(),
         pinned: Default::default(),

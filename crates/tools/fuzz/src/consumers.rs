@@ -24,6 +24,7 @@ static CONTAINERD: LazyLock<(ContainerdRuntime, tokio::runtime::Runtime)> = Lazy
         worker: "a".into(),
         cgroup_parent: "/balsa".into(),
         pipes: "/nonexistent".into(),
+        helpers: "/nonexistent".into(),
         host_ip: "10.0.0.1".into(),
         pinned: Default::default(),
         is_private: true,

@@ -1,6 +1,7 @@
 //! The programs that containerd starts for each pod. The name of the file selects one.
 //!
 //! - `balsa` is a CNI plugin that passes each request to the worker.
+//! - `balsa-hold` keeps the socket on its standard input open, until the peer closes it or so many milliseconds pass.
 //! - `loopback` is a CNI plugin that does nothing, because the worker also sets up `lo`.
 //! - `crun` runs crun where that is needed, and without the cgroup v2 mount, which crun rejects beside cgroup v1.
 //!   A pod keeps its handler, so if crun no longer works, this runs runc for the pod's new containers.
@@ -8,7 +9,7 @@
 //! `build.rs` compiles this file on its own and the library embeds the result, so it cannot use other crates.
 #![allow(unsafe_code)]
 
-use std::ffi::{OsString, c_char, c_int, c_ulong, c_void};
+use std::ffi::{OsString, c_char, c_int, c_short, c_ulong, c_void};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
@@ -24,7 +25,16 @@ const MNT_DETACH: c_int = 2;
 const MISSING: &str = "container does not exist";
 const VERSIONS: &str = r#"{"cniVersion":"0.4.0","supportedVersions":["0.3.1","0.4.0"]}"#;
 
+/// C's `struct pollfd`.
+#[repr(C)]
+struct Watched {
+    descriptor: c_int,
+    wanted: c_short,
+    returned: c_short,
+}
+
 unsafe extern "C" {
+    fn poll(watched: *mut Watched, count: c_ulong, timeout_ms: c_int) -> c_int;
     safe fn unshare(flags: c_int) -> c_int;
     fn mount(from: *const c_char, to: *const c_char, kind: *const c_char, flags: c_ulong, data: *const c_void)
     -> c_int;
@@ -154,6 +164,13 @@ fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
     Err(command.args(&arguments).exec())
 }
 
+fn hold(milliseconds: Option<OsString>) -> io::Result<ExitCode> {
+    let limit = milliseconds.and_then(|text| text.to_str()?.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
+    // SAFETY: the pointer is to one live structure. Without a wanted event, only a hang-up ends the wait.
+    let result = unsafe { poll(&mut Watched { descriptor: 0, wanted: 0, returned: 0 }, 1, limit) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(ExitCode::SUCCESS) }
+}
+
 fn answer(text: &str) -> io::Result<ExitCode> {
     io::copy(&mut io::stdin(), &mut io::sink())?;
     io::stdout().write_all(text.as_bytes()).map(|()| ExitCode::SUCCESS)
@@ -164,6 +181,7 @@ fn main() -> ExitCode {
     let program = PathBuf::from(arguments.next().unwrap_or_default());
     let result = match program.file_name().and_then(|name| name.to_str()) {
         Some("crun") => run_crun(&program, arguments.collect()),
+        Some("balsa-hold") => hold(arguments.next()),
         _ if variable("CNI_COMMAND") == "VERSION" => answer(VERSIONS),
         Some("loopback") => answer(r#"{"cniVersion":"0.3.1"}"#),
         _ => ask_worker(&program),

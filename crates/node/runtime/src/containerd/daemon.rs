@@ -217,6 +217,10 @@ impl Daemon {
         state.join("containerd.sock")
     }
 
+    pub fn helpers(root: &Path) -> PathBuf {
+        root.join("bin")
+    }
+
     fn pid_file(&self) -> PathBuf {
         self.options.state.join("containerd.pid")
     }
@@ -463,7 +467,7 @@ fn may_lower_oom_scores() -> bool {
 }
 
 fn helpers(options: &DaemonOptions) -> Helpers {
-    Helpers(options.root.join("bin"))
+    Helpers(Daemon::helpers(&options.root))
 }
 
 fn config(options: &DaemonOptions, crun_failure: Option<&str>) -> Result<String, Error> {

@@ -15,6 +15,7 @@ mod limits;
 mod programs;
 mod project_quota;
 mod spec;
+mod starts;
 mod stops;
 pub mod store;
 mod trial;
@@ -22,6 +23,7 @@ mod trial;
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, protect_from_oom_killer};
 pub use external::External;
 pub use installed::{crun_failure, install_command, missing_programs};
+pub use programs::install_helper;
 
 use crate::cgroup_tree::{self, Settings};
 use crate::{
@@ -82,6 +84,8 @@ pub struct ContainerdOptions {
     pub cgroup_parent: String,
     /// Holds the named pipes of running `exec`s; a short path.
     pub pipes: PathBuf,
+    /// The directory of `install_helper`.
+    pub helpers: PathBuf,
     /// The address of pods on the host's network.
     pub host_ip: String,
     /// Nobody else uses this runtime: images that our pods do not use are nobody's.
@@ -102,6 +106,7 @@ pub struct ContainerdRuntime {
     cgroups: Mutex<HashMap<String, String>>,
     /// The containers that have their own stop signal, by ID.
     signals: Mutex<HashMap<String, u32>>,
+    starts: starts::Starts,
     stops: stops::Stops,
     /// The namespace of each sandbox and container, by ID.
     namespaces: Mutex<HashMap<String, String>>,
@@ -121,10 +126,14 @@ struct Told {
 
 /// A channel to a Unix socket, connected when it is first used and again after it broke.
 fn channel(socket: &Path) -> Channel {
+    channel_with(socket, |_| ())
+}
+
+fn channel_with(socket: &Path, on_connect: impl Fn(&tokio::net::UnixStream) + Clone + Send + 'static) -> Channel {
     let socket = socket.to_path_buf();
     let connector = tower::service_fn(move |_| {
-        let socket = socket.clone();
-        async move { Ok::<_, std::io::Error>(hyper_util::rt::TokioIo::new(tokio::net::UnixStream::connect(socket).await?)) }
+        let (socket, on_connect) = (socket.clone(), on_connect.clone());
+        async move { tokio::net::UnixStream::connect(socket).await.inspect(on_connect).map(hyper_util::rt::TokioIo::new) }
     });
     Endpoint::from_static("http://containerd").connect_with_connector_lazy(connector)
 }
@@ -191,6 +200,7 @@ impl ContainerdRuntime {
         let trial = trial::Trial { channel: channel.clone(), cgroup_parent: options.cgroup_parent.clone() };
         ContainerdRuntime {
             trials: trial::Monitor::new(trial),
+            starts: starts::Starts::new(&options.socket, &options.helpers),
             options,
             channel,
             version: Mutex::new("containerd://".into()),
@@ -636,6 +646,8 @@ impl Runtime for ContainerdRuntime {
             container.pod_sandbox_id == sandbox && metadata.name == spec.name && metadata.attempt == spec.attempt
         };
         let _turn = self.turn_of(pod).await;
+        // The creation and the start share a connection.
+        let _open = self.starts.channel();
         let filter = cri::ContainerFilter { pod_sandbox_id: sandbox.into() };
         let made = self.containers_where(Some(filter)).await?.into_iter().find(same);
         let made = self.fill_from_other_images(sandbox, pod, spec, made).await?;
@@ -660,8 +672,7 @@ impl Runtime for ContainerdRuntime {
                 return Err(error);
             }
         }
-        let call = request(cri::StartContainerRequest { container_id: id.clone() }, SLOW);
-        within(SLOW, self.client().start_container(call)).await.map_err(failed)?;
+        self.start_created(&id).await?;
         Ok(format!("containerd://{id}"))
     }
 
@@ -735,6 +746,29 @@ impl Runtime for ContainerdRuntime {
 }
 
 impl ContainerdRuntime {
+    /// Makes a call that continues if its future is dropped, or the worker exits.
+    async fn uncancelled<T: Send + 'static, F: Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static>(
+        &self,
+        call: impl FnOnce(RuntimeServiceClient<Channel>) -> F,
+    ) -> Result<T, Status> {
+        let channel = self.starts.channel();
+        let call = call(RuntimeServiceClient::new(Channel::clone(&channel)));
+        let task = tokio::spawn(async move {
+            let _open = channel;
+            within(SLOW, call).await
+        });
+        task.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    async fn start_created(&self, id: &str) -> Result<(), Error> {
+        let call = request(cri::StartContainerRequest { container_id: id.into() }, SLOW);
+        match self.uncancelled(|mut client| async move { client.start_container(call).await }).await {
+            // The call of an earlier worker is still in progress, or has just finished. The next list shows its result.
+            Err(status) if status.message().contains("failed to set starting state") => Ok(()),
+            result => result.map(drop).map_err(failed),
+        }
+    }
+
     /// Returns the ID of a container that has not started.
     async fn create_container(&self, sandbox: &str, pod: &SandboxSpec, spec: &ContainerSpec) -> Result<String, Error> {
         if let Some(dir) = pod.log_dir.join(&spec.log_file).parent() {
@@ -746,7 +780,8 @@ impl ContainerdRuntime {
             config: Some(self.container_config(pod, spec)),
             sandbox_config: Some(self.sandbox_config(pod)),
         };
-        let made = within(SLOW, self.client().create_container(request(call, SLOW))).await;
+        let made =
+            self.uncancelled(|mut client| async move { client.create_container(request(call, SLOW)).await }).await;
         Ok(made.map_err(failed)?.container_id)
     }
 }

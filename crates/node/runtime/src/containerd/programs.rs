@@ -37,6 +37,11 @@ pub(super) fn quoted(path: &Path) -> String {
 /// The directory of `balsa-helper` under its several names.
 pub(super) struct Helpers(pub(super) PathBuf);
 
+/// Prepares `ContainerdOptions::helpers`.
+pub fn install_helper(dir: &Path) -> Result<(), Error> {
+    Helpers(dir.into()).install_program()
+}
+
 impl Helpers {
     /// Replaces a file, which a running containerd may be executing.
     fn replace(&self, name: &str, write: impl FnOnce(&Path) -> std::io::Result<()>) -> Result<(), Error> {
@@ -45,7 +50,11 @@ impl Helpers {
         write(&new).and_then(|()| std::fs::rename(&new, &path)).map_err(Error::io("writing", &path))
     }
 
-    pub(super) fn install(&self, cni_socket: &Path) -> Result<(), Error> {
+    pub(super) fn holder(&self) -> PathBuf {
+        self.0.join("balsa-hold")
+    }
+
+    fn install_program(&self) -> Result<(), Error> {
         std::fs::create_dir_all(&self.0).map_err(Error::io("creating", &self.0))?;
         // What is current is not written again, so that a worker can start on a full disk.
         if std::fs::read(self.0.join("balsa")).ok().as_deref() != Some(HELPER) {
@@ -54,6 +63,11 @@ impl Helpers {
                 std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
             })?;
         }
+        self.link("balsa-hold", Path::new("balsa"))
+    }
+
+    pub(super) fn install(&self, cni_socket: &Path) -> Result<(), Error> {
+        self.install_program()?;
         for name in ["loopback", "crun"] {
             self.link(name, Path::new("balsa"))?;
         }
