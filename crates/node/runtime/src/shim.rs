@@ -34,7 +34,7 @@ pub enum ShimState {
 /// Log lines longer than this are split, as CRI runtimes do.
 const LINE_MAX: u64 = 16 * 1024;
 
-fn now() -> Timestamp {
+pub(crate) fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }

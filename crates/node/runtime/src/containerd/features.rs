@@ -10,8 +10,17 @@ fn numbers(version: &str) -> [u32; 3] {
     [(); 3].map(|()| parts.next().and_then(|part| part.parse().ok()).unwrap_or(0))
 }
 
+fn config(status: &cri::StatusResponse) -> Value {
+    status.info.get("config").and_then(|json| json.parse().ok()).unwrap_or_default()
+}
+
+/// The state directory of a containerd that may lose the end of a log. Version 2 has had the fix from its start.
+pub(super) fn lossy_state_dir(version: &str, status: &cri::StatusResponse) -> Option<std::path::PathBuf> {
+    config(status)["stateDir"].as_str().filter(|_| numbers(version)[0] == 1).map(Into::into)
+}
+
 pub(super) fn of(version: &str, status: &cri::StatusResponse) -> Features {
-    let config: Value = status.info.get("config").and_then(|json| json.parse().ok()).unwrap_or_default();
+    let config = config(status);
     // Before version 2.0, only the configuration lists the handlers.
     let configured = config.at("containerd.runtimes").as_object().into_iter().flatten();
     let configured = configured.map(|(name, _)| (name.clone(), Handler::default()));

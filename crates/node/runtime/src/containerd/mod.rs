@@ -12,6 +12,7 @@ mod features;
 mod image_contents;
 mod installed;
 mod limits;
+mod log_ends;
 mod programs;
 mod project_quota;
 mod spec;
@@ -106,6 +107,8 @@ pub struct ContainerdRuntime {
     cgroups: Mutex<HashMap<String, String>>,
     /// The containers that have their own stop signal, by ID.
     signals: Mutex<HashMap<String, u32>>,
+    /// Set if this version of containerd needs it.
+    log_ends: std::sync::OnceLock<log_ends::LogEnds>,
     starts: starts::Starts,
     stops: stops::Stops,
     /// The namespace of each sandbox and container, by ID.
@@ -208,6 +211,7 @@ impl ContainerdRuntime {
             states: Mutex::default(),
             cgroups: Mutex::default(),
             signals: Mutex::default(),
+            log_ends: std::sync::OnceLock::new(),
             stops: stops::Stops::default(),
             namespaces: Mutex::default(),
             shims: Mutex::default(),
@@ -307,9 +311,19 @@ impl ContainerdRuntime {
                 status.exit_code = KILLED;
             }
         }
+        match (status.state(), self.log_ends.get()) {
+            (cri::ContainerState::ContainerExited, Some(ends)) => ends.complete(&container.id).await,
+            _ => self.hold_output(&container.id, Path::new(&status.log_path)),
+        }
         let told = Told { state: state_of(&status), image_id: status.image_ref };
         self.states.lock().insert(container.id.clone(), (status.state, told.clone()));
         Ok(Some(told))
+    }
+
+    fn hold_output(&self, id: &str, log: &Path) {
+        if let Some(Err(error)) = self.log_ends.get().map(|ends| ends.hold(id, log)) {
+            tracing::debug!(container = id, %error, "cannot open the pipes of a container");
+        }
     }
 
     async fn exec_to_end(
@@ -388,6 +402,16 @@ impl Runtime for ContainerdRuntime {
         if verbose {
             *self.features.lock() = features::of(&version.runtime_version, &response);
             *self.features_read.lock() = Some(std::time::Instant::now());
+            if self.log_ends.get().is_none()
+                && let Some(state) = features::lossy_state_dir(&version.runtime_version, &response)
+            {
+                match log_ends::LogEnds::start(&state) {
+                    Ok(ends) => drop(self.log_ends.set(ends)),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot watch the pipes of containers; their last output can be lost")
+                    }
+                }
+            }
         }
         readiness(&response.status.unwrap_or_default().conditions)?;
         self.trials.check()
@@ -672,6 +696,7 @@ impl Runtime for ContainerdRuntime {
                 return Err(error);
             }
         }
+        self.hold_output(&id, &pod.log_dir.join(&spec.log_file));
         self.start_created(&id).await?;
         Ok(format!("containerd://{id}"))
     }
