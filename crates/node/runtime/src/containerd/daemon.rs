@@ -35,6 +35,9 @@ const PROGRAMS_RETRY: Duration = Duration::from_secs(10);
 const RESTART: Backoff = Backoff::new(200, 30_000);
 /// One that lived this long starts over at the short end.
 const STEADY_AFTER: Duration = Duration::from_secs(60);
+const PING_EVERY: Duration = Duration::from_secs(5);
+/// After this many unanswered pings in a row, containerd counts as frozen. A count ignores a pause of the whole host.
+const FROZEN_AFTER: u32 = 6;
 /// A larger log is moved to `containerd.log.1`.
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
@@ -323,8 +326,13 @@ impl Daemon {
         imported
     }
 
-    /// Starts it again whenever it has died or was upgraded. Runs for as long as the worker does.
-    pub async fn supervise(mut self) {
+    /// Starts it again whenever it has died, hangs or was upgraded. Runs for as long as the worker does.
+    pub async fn supervise(self) {
+        let (socket, pid_file) = (Daemon::socket(&self.options.state), self.pid_file());
+        tokio::join!(self.keep_running(), kill_when_frozen(&socket, &pid_file));
+    }
+
+    async fn keep_running(mut self) {
         let (mut n_failures, mut since) = (0, tokio::time::Instant::now());
         let (mut seen, mut check_at) = (self.programs.clone(), since + PROGRAMS_EVERY);
         loop {
@@ -357,6 +365,24 @@ impl Daemon {
                 tracing::error!(%error, "failed to restart containerd");
             }
         }
+    }
+}
+
+/// containerd copies the output of containers, so they block when it hangs. They keep running when it is killed.
+async fn kill_when_frozen(socket: &Path, pid_file: &Path) {
+    let (mut client, mut n_missed) = (RuntimeServiceClient::new(channel(socket)), 0);
+    loop {
+        let (asked, next) = (ProcessId::read(pid_file), tokio::time::Instant::now() + PING_EVERY);
+        let is_missed =
+            tokio::time::timeout_at(next, client.version(VersionRequest { version: "v1".into() })).await.is_err();
+        let frozen = asked.filter(|id| is_missed && id.is_alive());
+        n_missed = if frozen.is_some() { n_missed + 1 } else { 0 };
+        if let Some(id) = frozen.filter(|_| n_missed >= FROZEN_AFTER) {
+            tracing::error!(pid = id.pid, "containerd does not respond; killing it");
+            kill(Pid::from_raw(id.pid), Signal::SIGKILL).ok();
+            n_missed = 0;
+        }
+        tokio::time::sleep_until(next).await;
     }
 }
 
@@ -561,5 +587,19 @@ mod tests {
         assert!(is("balsa edge /run/balsa/a") && !is("balsa edge /run/balsa/b") && !is("grep -r edge /run/balsa/a"));
         assert!(is("/usr/bin/containerd-shim-runc-v2 -id 1 -address /run/balsa/a/containerd.sock"));
         assert!(!is("pgrep -f containerd-shim -address /run/balsa/a/containerd.sock"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_daemon_that_stops_responding_is_killed_after_half_a_minute() {
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, pid_file) = (dir.path().join("socket"), dir.path().join("pid"));
+        let _never_accepts = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let mut daemon = Command::new("sleep").arg("20").spawn().unwrap();
+        ProcessId::of(daemon.id()).write(&pid_file).unwrap();
+        let watch = |seconds| tokio::time::timeout(Duration::from_secs(seconds), kill_when_frozen(&socket, &pid_file));
+        watch(29).await.unwrap_err();
+        assert_eq!(daemon.try_wait().unwrap(), None);
+        watch(31).await.unwrap_err();
+        assert_eq!(daemon.wait().unwrap().code(), None);
     }
 }
