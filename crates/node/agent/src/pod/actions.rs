@@ -22,6 +22,8 @@ pub(super) struct Performed {
     pub(super) needs_lease: bool,
     /// Another instance of the pod may still run, here or on another node.
     pub(super) awaits_predecessor: bool,
+    /// The time until a clean-up that has failed may be retried.
+    pub(super) retry_in: Option<Duration>,
 }
 
 #[derive(PartialEq)]
@@ -35,6 +37,17 @@ enum Effect {
 
 fn is_start(action: &Action) -> bool {
     matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. })
+}
+
+/// The name of a clean-up in logs and events.
+fn clean_up(action: &Action) -> Option<&'static str> {
+    match action {
+        Action::RemoveSandbox { .. } => Some("removing a sandbox"),
+        Action::StopSandbox { .. } => Some("stopping a sandbox"),
+        Action::RemoveContainer { .. } => Some("removing a container"),
+        Action::StopContainer { .. } => Some(super::stop::OPERATION),
+        _ => None,
+    }
 }
 
 impl Task<'_> {
@@ -51,6 +64,10 @@ impl Task<'_> {
             }
             if is_start(&action) && !fence::may_start(&self.shared.fence, &self.assignment) {
                 performed.needs_lease = true;
+                continue;
+            }
+            if let Some(pause) = clean_up(&action).and_then(|what| self.pause_before(what)) {
+                performed.retry_in = Some(performed.retry_in.map_or(pause, |other| other.min(pause)));
                 continue;
             }
             let effect = self.perform(action, world).await;
@@ -75,18 +92,18 @@ impl Task<'_> {
     }
 
     async fn perform(&mut self, action: Action, world: &World) -> Effect {
-        let runtime = self.shared.options.runtime.clone();
+        let (runtime, what) = (self.shared.options.runtime.clone(), clean_up(&action).unwrap_or_default());
         match action {
             Action::StartSandbox { attempt } => self.start_sandbox(attempt).await,
-            Action::RemoveSandbox { id } => self.cleaned("removing a sandbox", runtime.remove_sandbox(&id).await),
-            Action::StopSandbox { id } => self.cleaned("stopping a sandbox", runtime.stop_sandbox(&id).await),
+            Action::RemoveSandbox { id } => self.cleaned(what, runtime.remove_sandbox(&id).await),
+            Action::StopSandbox { id } => self.cleaned(what, runtime.stop_sandbox(&id).await),
             Action::StartContainer { name, attempt } => self.start_container(&name, attempt, world).await,
             Action::RemoveContainer { id } => {
                 let removed = runtime.remove_container(&id).await;
                 if let (Ok(()), Some(gone)) = (&removed, world.containers.iter().find(|container| container.id == id)) {
                     self.forget_attempt(&gone.name, gone.attempt);
                 }
-                self.cleaned("removing a container", removed)
+                self.cleaned(what, removed)
             }
             Action::StopContainer { id, grace_s, .. } => {
                 self.stop(id, grace_s);
@@ -203,7 +220,7 @@ impl Task<'_> {
         own.unwrap_or_else(|| self.shared.node.address())
     }
 
-    /// The next step repeats a clean-up that failed, because it still sees what is left.
+    /// A later step repeats a clean-up that failed, because it still sees what is left.
     fn cleaned(&mut self, what: &'static str, result: Result<(), runtime::Error>) -> Effect {
         if let Err(error) = &result {
             tracing::warn!(pod = %self.uid, %error, "{what} failed");

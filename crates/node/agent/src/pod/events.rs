@@ -51,7 +51,7 @@ impl Task<'_> {
                 podlife::hooked(&container, &id, kind, result, &mut self.memory)
             }
             Event::Stopped { id, result } => {
-                self.report_lasting("stopping a container", result);
+                self.report_lasting(super::stop::OPERATION, result);
                 self.stops.remove(&id);
                 self.shared.refresh().await;
                 None

@@ -180,6 +180,7 @@ impl<'a> Task<'a> {
             wake.map(until),
             self.files.refresh_at.map(until),
             performed.is_step_due.then_some(AGAIN),
+            performed.retry_in,
             performed.awaits_predecessor.then_some(twins::CHECK_EVERY),
         ];
         delays.into_iter().flatten().min()

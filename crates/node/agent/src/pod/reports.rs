@@ -105,6 +105,10 @@ impl Task<'_> {
         self.tell(&Note { ty, reason, message, container: container.into() });
     }
 
+    pub(super) fn pause_before(&self, what: &str) -> Option<std::time::Duration> {
+        self.reports.retries.pause(what, self.shared.now())
+    }
+
     /// Emits an Event if a clean-up has been failing for some time.
     pub(super) fn report_lasting(&mut self, what: &'static str, result: Result<(), String>) {
         if let Some(message) = self.reports.retries.record(what, result, self.shared.now()) {

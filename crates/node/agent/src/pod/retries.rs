@@ -1,15 +1,26 @@
-//! Decides when a clean-up that is retried has failed for long enough to be reported on its pod.
+//! Decides when a clean-up that has failed is retried, and when its failure is reported on its pod.
 
 use objects::Timestamp;
 use std::collections::BTreeMap;
+use std::time::Duration;
+use stdx::Backoff;
 
 /// Longer than a restart of the container runtime.
 const REPORT_EVERY_MS: i64 = 10_000;
 
+const BACK_OFF: Backoff = Backoff::new(50, 5_000);
+
+struct Failing {
+    /// The first failure, or the last report.
+    since: Timestamp,
+    last: Timestamp,
+    n_failures: u32,
+}
+
 #[derive(Default)]
 pub(super) struct Retries {
-    /// By operation: its first failure, or its last report.
-    since: BTreeMap<&'static str, Timestamp>,
+    /// By operation.
+    failing: BTreeMap<&'static str, Failing>,
 }
 
 impl Retries {
@@ -21,15 +32,23 @@ impl Retries {
         now: Timestamp,
     ) -> Option<String> {
         let Err(error) = result else {
-            self.since.remove(operation);
+            self.failing.remove(operation);
             return None;
         };
-        let since = self.since.entry(operation).or_insert(now);
-        if now.since_ms(*since).abs() < REPORT_EVERY_MS {
+        let failing = self.failing.entry(operation).or_insert(Failing { since: now, last: now, n_failures: 0 });
+        (failing.last, failing.n_failures) = (now, failing.n_failures.saturating_add(1));
+        if now.since_ms(failing.since).abs() < REPORT_EVERY_MS {
             return None;
         }
-        *since = now;
+        failing.since = now;
         Some(format!("{operation} failed, and is retried: {error}"))
+    }
+
+    /// The time that is left before `operation` may be tried again.
+    pub(super) fn pause(&self, operation: &str, now: Timestamp) -> Option<Duration> {
+        let Failing { last, n_failures, .. } = self.failing.get(operation)?;
+        let left = BACK_OFF.delay_ms(*n_failures).saturating_sub(now.since_ms(*last).unsigned_abs());
+        (left > 0).then(|| Duration::from_millis(left))
     }
 }
 
@@ -46,5 +65,15 @@ mod tests {
             retries.record("stopping", result, Timestamp(second * 1_000)).is_some()
         });
         assert_eq!(reported, [false, false, false, false, true, false, true]);
+    }
+
+    #[test]
+    fn the_pause_doubles_with_each_failure_and_ends_with_a_success() {
+        let (mut retries, now) = (Retries::default(), Timestamp(0));
+        let pauses = [false, false, false, true].map(|is_ok| {
+            retries.record("stopping", if is_ok { Ok(()) } else { Err("busy".into()) }, now);
+            retries.pause("stopping", now).map(|pause| pause.as_millis())
+        });
+        assert_eq!(pauses, [Some(50), Some(100), Some(200), None]);
     }
 }

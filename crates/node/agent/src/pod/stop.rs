@@ -1,10 +1,11 @@
 //! Stopping containers: side by side, and beside the pod's life, which goes on meanwhile.
 
-use crate::pod::{AGAIN, Event, Task};
+use crate::pod::{Event, Task};
 use objects::Timestamp;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
+pub(super) const OPERATION: &str = "stopping a container";
 /// The brain counts grace in whole seconds: ends that are so near each other are the same.
 const ROUNDING_S: i64 = 1;
 
@@ -32,8 +33,6 @@ impl Task<'_> {
             let result = runtime.stop_container(&of, grace).await.map_err(|error| error.to_string());
             if let Err(error) = &result {
                 tracing::warn!(pod = %uid, %error, "stopping a container failed");
-                // The next step asks again: a runtime that is down must not be asked without a pause.
-                tokio::time::sleep(AGAIN).await;
             }
             drop(events.send(Event::Stopped { id: of, result }).await);
         }));
