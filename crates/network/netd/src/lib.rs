@@ -3,6 +3,7 @@
 //! Rules and routes stay in the kernel when the worker exits. The servers, and the crate `proxy`, run in a process of
 //! their own, `edge`.
 
+mod affinity;
 mod announce;
 mod checksum;
 mod claims;
@@ -18,6 +19,7 @@ mod host;
 pub mod input;
 pub mod mtu;
 pub mod neighbour;
+mod nft_netlink;
 mod probes;
 pub mod resolv;
 mod route_watch;
@@ -319,7 +321,7 @@ impl Daemon {
         }
         let is_whole = std::mem::replace(&mut self.rules_are_stale, true);
         let (script, udp) = match is_whole {
-            true => (nft::reset() + &nft::script(&self.planner.all_rules()), self.planner.all_udp()),
+            true => (self.whole_script().await, self.planner.all_udp()),
             false => (nft::script(&diff.rules), diff.udp),
         };
         if !script.is_empty() {
@@ -343,6 +345,12 @@ impl Daemon {
         }
         self.problems.extend(self.announcers.start(&self.links));
         Ok(())
+    }
+
+    async fn whole_script(&mut self) -> String {
+        let rules = nft::reset() + &nft::script(&self.planner.all_rules());
+        let clients = affinity::save(self.planner.affinity_sets()).await.map_err(failed("keep the session affinity"));
+        rules + &clients.map_err(|error| self.problems.push(error)).unwrap_or_default()
     }
 
     /// Queues an update for the edge process. A new one gets the complete state.

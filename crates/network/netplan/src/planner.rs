@@ -283,6 +283,15 @@ impl Planner {
         as_additions(&self.rules)
     }
 
+    /// The sets that the kernel fills with the clients of an endpoint.
+    pub fn affinity_sets(&self) -> Vec<(crate::nft::Family, String)> {
+        let sets = self.rules.entries().map_while(|(item, _)| match item {
+            Item::Set(family, name) => Some((*family, name.to_string())),
+            _ => None,
+        });
+        sets.filter(|(_, name)| name.starts_with(crate::rules::affinity::CLIENTS)).collect()
+    }
+
     /// All DNS records and health checks, as additions, and the routes.
     pub fn all_served(&self) -> Diff {
         let (records, health) = (as_additions(&self.records), as_additions(&self.health));

@@ -3,8 +3,8 @@
 //! Their kernels respond, so a node whose worker restarts is not suspected. `netplan::suspicion` has the rules.
 
 mod echo;
-mod used;
 
+use crate::nft_netlink::Reader;
 use netplan::Cluster;
 use netplan::suspicion::{self, CONNECT_EVERY_MS, Findings, Inputs, Suspects, TICK_MS, Targets, Watch};
 use std::collections::BTreeSet;
@@ -88,7 +88,7 @@ async fn connect(node: compact_str::CompactString, port: SocketAddr) -> Option<c
 }
 
 async fn probe(inputs: watch::Receiver<Inputs>, findings: &watch::Sender<Findings>) -> io::Result<()> {
-    let (echo, mut reader, mut watch) = (echo::Echo::open()?, used::Reader::default(), Watch::default());
+    let (echo, mut reader, mut watch) = (echo::Echo::open()?, Reader::default(), Watch::default());
     let started = Instant::now();
     let now_ms = || started.elapsed().as_millis() as u64;
     let (mut read_at, mut used) = (started, Vec::new());
@@ -96,7 +96,7 @@ async fn probe(inputs: watch::Receiver<Inputs>, findings: &watch::Sender<Finding
     while inputs.has_changed().is_ok() {
         if Instant::now() >= read_at {
             let reading = Instant::now();
-            match reader.read() {
+            match read_used(&mut reader) {
                 Ok(addresses) => used = addresses,
                 Err(error) => tracing::debug!(%error, "cannot read which nodes are in use"),
             }
@@ -129,4 +129,10 @@ async fn probe(inputs: watch::Receiver<Inputs>, findings: &watch::Sender<Finding
         }
     }
     Ok(())
+}
+
+/// The destinations in use.
+fn read_used(reader: &mut Reader) -> std::io::Result<Vec<std::net::IpAddr>> {
+    let [v4, v6] = netplan::nft::Family::ALL.map(|family| reader.elements(family, netplan::suspicion::USED_SET));
+    Ok(v4?.into_iter().chain(v6?).map(|element| element.address).collect())
 }

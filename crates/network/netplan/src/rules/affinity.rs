@@ -11,6 +11,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// The last byte of a client's address selects its substitute.
 const BUCKETS_MAX: usize = 256;
 
+/// The start of the name of each set of clients.
+pub(crate) const CLIENTS: &str = "clients";
+
 pub(super) struct Affinity<'a> {
     pub(super) name: &'a Name,
     pub(super) port: &'a Port,
@@ -48,7 +51,7 @@ impl Affinity<'_> {
     /// Adds the set of an endpoint's clients, and a chain of the same name that adds to it. Returns that name.
     fn endpoint(&self, target: SocketAddr, items: &mut Items) -> String {
         let (f, seconds) = (self.family, self.seconds);
-        let name = digest_name("clients", &format!("{:?} {} {target}", self.name, self.port.name));
+        let name = digest_name(CLIENTS, &format!("{:?} {} {target}", self.name, self.port.name));
         items.set(f, &name, format!("type {}; flags dynamic,timeout", f.address_type()));
         let [mark, translate] = self.translation(target);
         items.chain(f, &name, &[format!("update @{name} {{ {f} saddr timeout {seconds}s }}"), mark, translate]);

@@ -1,6 +1,6 @@
 //! The nftables rules of a worker, by owner: the base chains, each Service, and the local pods.
 
-mod affinity;
+pub(crate) mod affinity;
 pub(crate) mod api;
 pub(crate) mod base;
 mod encryption;
