@@ -23,6 +23,7 @@ mod nft_netlink;
 mod probes;
 pub mod resolv;
 mod route_watch;
+mod rule_watch;
 mod stamps;
 mod stranded;
 
@@ -104,6 +105,7 @@ pub struct Daemon {
     /// Addresses whose flows are deleted once the rules are in effect.
     released: std::collections::BTreeSet<std::net::IpAddr>,
     stamps: stamps::Stamps,
+    rule_watch: rule_watch::RuleWatch,
     settings: edge::Settings,
     /// `None` before the first update, and after the edge process has failed.
     edge: Option<edge::Link>,
@@ -147,6 +149,7 @@ impl Daemon {
             rules_are_stale: true,
             released: Default::default(),
             stamps: stamps::Stamps::new(RandomState::new().hash_one(())),
+            rule_watch: rule_watch::RuleWatch::start(),
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
@@ -218,8 +221,14 @@ impl Daemon {
         take(&mut self.problems)
     }
 
+    /// Returns when another program has changed nftables, so that `inspect` is due.
+    pub fn rules_disturbed(&self) -> impl Future<Output = ()> + use<> {
+        self.rule_watch.disturbed()
+    }
+
     /// Reads the machine's state, so that the next update repairs what another program has changed.
     pub async fn inspect(&mut self) {
+        let began = self.rule_watch.begin_inspection();
         match host::links().await {
             Ok(links) => self.links = links,
             Err(error) => self.problems.push(error),
@@ -240,6 +249,7 @@ impl Daemon {
             }
             Err(error) => self.problems.push(error),
         }
+        self.rule_watch.end_inspection(began, self.rules_are_stale);
     }
 
     /// The pods' queries that the host's firewall dropped at the last inspection.
@@ -331,6 +341,7 @@ impl Daemon {
                 tracing::warn!("another program may have flushed or replaced the nftables rules; restoring them");
             }
             applied?;
+            self.rule_watch.count_own_transaction();
         }
         self.rules_are_stale = false;
         self.forget_flows(udp).await;

@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 // From linux/netfilter/nf_tables.h.
 const GET_ELEMENTS: u16 = 10 << 8 | 13;
+const GET_GENERATION: u16 = 10 << 8 | 16;
+const GENERATION_ID: u16 = 1;
 const LIST_TABLE: u16 = 1;
 const LIST_SET: u16 = 2;
 const LIST_ELEMENTS: u16 = 3;
@@ -89,6 +91,17 @@ impl Reader {
                 return Ok(());
             }
         }
+    }
+
+    /// The number that each transaction of any program increments.
+    pub(crate) fn generation(&mut self) -> io::Result<u32> {
+        let mut found = None;
+        self.exchange(&request(GET_GENERATION, 0, libc::NFPROTO_UNSPEC, &[]), |datagram| {
+            let id = datagram.get(HEADER_BYTES..).and_then(|attributes| values(attributes, GENERATION_ID).next());
+            found = id.and_then(|id| id.try_into().ok()).map(u32::from_be_bytes);
+            true
+        })?;
+        found.ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
     /// The elements of a set in the worker's table. A set that does not exist has none.

@@ -293,6 +293,7 @@ pub(crate) async fn keep(state: &State) {
                 _ = worlds.changed() => break,
                 _ = findings.changed() => break,
                 change = daemon.tunnel_changed() => break daemon.accept_tunnel_change(change),
+                () = daemon.rules_disturbed() => break inspect_at = Instant::now(),
                 () = daemon.edge_changed() => if daemon.lacks_edge() { break },
                 Some(()) = OptionFuture::from(routes.as_ref().map(netd::RouteWatch::disturbed)) => {
                     tracing::debug!("the host's routes have changed");
