@@ -31,7 +31,7 @@ impl Chain {
 
     /// Whether a worker or a master has created the chain.
     pub(crate) fn is_balsas(&self) -> bool {
-        self.table == TABLE || self.table == "balsa_vip"
+        [TABLE, crate::isolation::TABLE, "balsa_vip"].contains(&self.table.as_str())
     }
 }
 

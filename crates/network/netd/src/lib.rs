@@ -17,6 +17,7 @@ mod firewall;
 mod health;
 mod host;
 pub mod input;
+mod isolation;
 pub mod mtu;
 pub mod neighbour;
 mod nft_netlink;
@@ -106,6 +107,7 @@ pub struct Daemon {
     released: std::collections::BTreeSet<std::net::IpAddr>,
     stamps: stamps::Stamps,
     rule_watch: rule_watch::RuleWatch,
+    isolation: isolation::Isolation,
     settings: edge::Settings,
     /// `None` before the first update, and after the edge process has failed.
     edge: Option<edge::Link>,
@@ -150,6 +152,7 @@ impl Daemon {
             released: Default::default(),
             stamps: stamps::Stamps::new(RandomState::new().hash_one(())),
             rule_watch: rule_watch::RuleWatch::start(),
+            isolation: isolation::Isolation::default(),
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
@@ -237,7 +240,9 @@ impl Daemon {
         match firewall::chains().await {
             Ok(chains) => {
                 let own = firewall::own(&chains);
-                let is_intact = firewall::has_all(&own, self.planner.chains()) && self.stamps.check(&own).await;
+                let is_intact = firewall::has_all(&own, self.planner.chains())
+                    && self.isolation.is_intact().await
+                    && self.stamps.check(&own).await;
                 if !is_intact && !self.rules_are_stale {
                     tracing::warn!(
                         "another program has flushed or replaced the worker's nftables rules; restoring them"
@@ -334,6 +339,8 @@ impl Daemon {
             true => (self.whole_script().await, self.planner.all_udp()),
             false => (nft::script(&diff.rules), diff.udp),
         };
+        let isolated = self.planner.isolated();
+        let script = script + &self.isolation.prepare(&isolated, is_whole).await;
         if !script.is_empty() {
             let applied = command::run("nft", &["-f", "-"], &(script + &self.stamps.next(is_whole))).await;
             if applied.is_err() && !is_whole {
@@ -344,6 +351,13 @@ impl Daemon {
             self.rule_watch.count_own_transaction();
         }
         self.rules_are_stale = false;
+        if is_whole {
+            let isolated = isolated.clone();
+            let forgotten = tokio::task::spawn_blocking(move || stranded::forget_unchecked(&isolated)).await;
+            let forgotten = forgotten.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
+            self.problems.extend(forgotten.map_err(failed("delete the flows that began without the rules")).err());
+        }
+        self.problems.extend(self.isolation.complete(&isolated, self.host_is_stale).await.err());
         self.forget_flows(udp).await;
         self.free_stranded().await;
         if take(&mut self.host_is_stale) {
@@ -429,5 +443,6 @@ pub(crate) fn apply_changes<K: Ord, V, T>(
 
 /// Empties the worker's nftables tables, so that this host serves no address or port of a Service.
 pub async fn clear_rules() -> Result<(), Error> {
-    command::run("nft", &["-f", "-"], &netplan::nft::reset()).await.map(drop)
+    let script = nft::reset() + &isolation::Isolation::default().prepare(&BTreeSet::new(), true).await;
+    command::run("nft", &["-f", "-"], &script).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Frees the tracked connections that lead to a dead node.
+//! Frees the tracked connections that lead to a dead node, or that began while the rules were missing.
 
 use crate::checksum;
 use crate::conntrack::{dump, ends, open, send};
@@ -19,6 +19,8 @@ struct Flow {
     /// The address that it was translated to.
     target: SocketAddr,
     has_reply: bool,
+    /// For TCP: the handshake is complete.
+    is_assured: bool,
 }
 
 /// Returns a TCP or UDP flow with its original tuple.
@@ -35,7 +37,10 @@ fn parse(attributes: Vec<ConntrackAttribute>) -> Option<(Flow, Vec<Tuple>)> {
     let protocol = if ends(&original, Protocol::Tcp).is_some() { Protocol::Tcp } else { Protocol::Udp };
     let ((client, frontend), (target, _)) = (ends(&original, protocol)?, ends(&reply, protocol)?);
     let (is_tcp, has_reply) = (protocol == Protocol::Tcp, status?.contains(Status::SeenReply));
-    Some((Flow { is_tcp, client, frontend, target, has_reply }, original))
+    Some((
+        Flow { is_tcp, client, frontend, target, has_reply, is_assured: status?.contains(Status::Assured) },
+        original,
+    ))
 }
 
 /// Deletes the selected flows, and returns them. Blocks.
@@ -57,6 +62,17 @@ fn is_unanswered(flow: &Flow, suspects: &Suspects) -> bool {
 /// A repeated SYN follows its entry. Without one, it is balanced again. Blocks.
 pub(crate) fn forget_unanswered(suspects: &Suspects) -> io::Result<()> {
     delete(|flow| is_unanswered(flow, suspects)).map(drop)
+}
+
+/// Whether a flow may have missed its translation or its policy. A reply would let it pass as established.
+fn is_unchecked(flow: &Flow, isolated: &BTreeSet<IpAddr>) -> bool {
+    let is_untranslated = flow.is_tcp && !flow.has_reply && flow.target == flow.frontend;
+    is_untranslated || (!flow.is_assured && isolated.contains(&flow.client.ip()))
+}
+
+/// The next packet of a deleted flow passes the rules as a new one. Blocks.
+pub(crate) fn forget_unchecked(isolated: &BTreeSet<IpAddr>) -> io::Result<()> {
+    delete(|flow| is_unchecked(flow, isolated)).map(drop)
 }
 
 /// An IP packet with a SYN-ACK segment. A client responds to one on an open connection with an ACK (RFC 5961, section 4).
@@ -118,8 +134,23 @@ mod tests {
             ("10.1.2.7:8080", "10.1.2.7:8080", false, false),
         ] {
             let [client, frontend, target] = ["10.1.1.2:4000", frontend, target].map(|text| text.parse().unwrap());
-            let flow = Flow { is_tcp: true, client, frontend, target, has_reply };
+            let flow = Flow { is_tcp: true, client, frontend, target, has_reply, is_assured: false };
             assert_eq!(is_unanswered(&flow, &suspects), expected, "{flow:?}");
+        }
+    }
+
+    #[test]
+    fn restored_rules_delete_only_the_flows_that_are_still_opening() {
+        let isolated = BTreeSet::from([IpAddr::from([10, 1, 1, 2])]);
+        for (client, has_reply, is_assured, expected) in [
+            ("10.1.1.2:4000", true, false, true),
+            ("10.1.1.2:4000", true, true, false),
+            ("10.1.1.3:4000", true, false, false),
+            ("10.1.1.3:4000", false, false, true),
+        ] {
+            let [client, target] = [client, "10.96.0.5:80"].map(|text| text.parse().unwrap());
+            let flow = Flow { is_tcp: true, client, frontend: target, target, has_reply, is_assured };
+            assert_eq!(is_unchecked(&flow, &isolated), expected, "{flow:?}");
         }
     }
 }

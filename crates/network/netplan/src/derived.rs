@@ -70,6 +70,10 @@ impl<O: Ord + Clone, K: Ord + Clone, V: PartialEq + Clone> Derived<O, K, V> {
         self.values.iter().filter_map(|(key, owners)| Some((key, &owners.first()?.1)))
     }
 
+    pub(crate) fn keys_from(&self, first: K) -> impl Iterator<Item = &K> {
+        self.values.range(first..).map(|(key, _)| key)
+    }
+
     /// The net changes since the last call.
     pub(crate) fn take_changes(&mut self) -> Changes<K, V> {
         let mut changes = std::mem::take(&mut self.changes);

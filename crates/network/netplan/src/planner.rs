@@ -283,6 +283,20 @@ impl Planner {
         as_additions(&self.rules)
     }
 
+    /// The addresses of the local pods that a policy isolates, in either direction.
+    pub fn isolated(&self) -> BTreeSet<IpAddr> {
+        const MAPS: &str = "isolated_";
+        let of_family = |wanted| {
+            self.rules.keys_from(Item::Element(wanted, MAPS.into(), "".into())).map_while(move |item| match item {
+                Item::Element(family, map, key) if *family == wanted && map.starts_with(MAPS) => {
+                    key.parse::<IpAddr>().ok()
+                }
+                _ => None,
+            })
+        };
+        crate::nft::Family::ALL.into_iter().flat_map(of_family).collect()
+    }
+
     /// The sets that the kernel fills with the clients of an endpoint.
     pub fn affinity_sets(&self) -> Vec<(crate::nft::Family, String)> {
         let sets = self.rules.entries().map_while(|(item, _)| match item {

@@ -13,7 +13,9 @@ use rtnetlink::packet_route::tc::{
 };
 use std::net::IpAddr;
 
-// From linux/pkt_cls.h.
+// From linux/rtnetlink.h, linux/pkt_sched.h and linux/pkt_cls.h.
+const TCA_EGRESS_BLOCK: u16 = 14;
+const TC_H_MIN_INGRESS: u16 = 0xfff2;
 const TCA_BPF_OPS_LEN: u16 = 4;
 const TCA_BPF_OPS: u16 = 5;
 const TC_ACT_OK: u32 = 0;
@@ -80,7 +82,11 @@ fn program(addresses: &[IpNet]) -> Vec<Vec<u8>> {
 }
 
 pub(super) async fn attach(host: &mut Handle, port: i32, addresses: &[IpNet]) -> Result<(), rtnetlink::Error> {
-    host.qdisc().add(port).ingress().execute().await?;
+    let mut queue = TcMessage::with_index(port);
+    (queue.header.parent, queue.header.handle) = (TcHandle::INGRESS, TcHandle { major: 0xffff, minor: 0 });
+    let shared_filters = DefaultNla::new(TCA_EGRESS_BLOCK, crate::isolation::BLOCK.to_ne_bytes().into());
+    queue.attributes = vec![TcAttribute::Kind("clsact".into()), TcAttribute::Other(shared_filters)];
+    create(host, RouteNetlinkMessage::NewQueueDiscipline(queue)).await?;
     let program = program(addresses);
     let options = [
         TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS_LEN, (program.len() as u16).to_ne_bytes().into())),
@@ -88,12 +94,16 @@ pub(super) async fn attach(host: &mut Handle, port: i32, addresses: &[IpNet]) ->
         TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
     ];
     let mut filter = TcMessage::with_index(port);
-    filter.header.parent = TcHandle { major: 0xffff, minor: 0 };
+    filter.header.parent = TcHandle { major: 0xffff, minor: TC_H_MIN_INGRESS };
     // The priority and the protocol.
     filter.header.info = TcHandle { major: 1, minor: (libc::ETH_P_ALL as u16).to_be() }.into();
     filter.attributes =
         vec![TcAttribute::Kind(TcFilterBpf::KIND.into()), TcAttribute::Options(options.map(TcOption::Bpf).into())];
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewTrafficFilter(filter));
+    create(host, RouteNetlinkMessage::NewTrafficFilter(filter)).await
+}
+
+async fn create(host: &mut Handle, message: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
+    let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
     let mut responses = host.request(request)?;
     while let Some(response) = responses.next().await {
