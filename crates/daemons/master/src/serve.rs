@@ -587,7 +587,12 @@ fn begin_work(
         own: start.identity.name.clone(),
         election: config.raft_profile()?.election_timeout_max(),
     };
-    threads.sessions.spawn(vip::keep(place, store, rank, seat, api.leaving.clone()));
+    let (leader, raft) = (node.clone(), threads.raft.clone());
+    let hand_over = move || {
+        let leader = leader.clone();
+        raft.spawn(async move { leader.hand_over().await });
+    };
+    threads.sessions.spawn(vip::run(place, store, (rank, hand_over), seat, api.leaving.clone()));
     Ok(())
 }
 

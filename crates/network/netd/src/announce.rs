@@ -35,9 +35,17 @@ pub(crate) struct Announcers {
     tasks: BTreeMap<IpAddr, Option<Task>>,
     /// The revision of the feed that has these addresses.
     revision: Arc<AtomicU64>,
+    /// A link has changed since the last `start`.
+    is_restarting: bool,
 }
 
 impl Announcers {
+    /// Makes `start` announce every address again. Its link can be new, or lead to another switch port.
+    pub(crate) fn restart(&mut self) {
+        self.tasks.values_mut().for_each(|task| *task = None);
+        self.is_restarting = true;
+    }
+
     pub(crate) fn update(&mut self, changes: Changes<IpAddr, ()>, revision: u64) {
         apply_changes(&mut self.tasks, changes, |task, ()| task.flatten());
         self.revision.store(revision, Ordering::Relaxed);
@@ -45,14 +53,14 @@ impl Announcers {
 
     /// Starts the announcers that are not running, and returns the failures.
     pub(crate) fn start(&mut self, links: &[Link]) -> Vec<Error> {
-        let mut problems = Vec::new();
+        let (mut problems, is_restarting) = (Vec::new(), std::mem::take(&mut self.is_restarting));
         for (address, task) in
             self.tasks.iter_mut().filter(|(_, task)| task.as_ref().is_none_or(|task| task.is_finished()))
         {
             // An address outside the node's networks is routed to the nodes by other means.
             let Some(link) = links.iter().find(|link| link.network.contains(address)) else { continue };
             match Responder::open(*address, &link.name, self.revision.clone()) {
-                Ok(responder) => *task = Some(Task::spawn(responder.run())),
+                Ok(responder) => *task = Some(Task::spawn(responder.run(is_restarting))),
                 Err(error) => problems.push(failed(format!("announce {address} on {}", link.name))(error)),
             }
         }
@@ -163,10 +171,10 @@ impl Responder {
     }
 
     /// Returns when a socket fails, as it does when the interface goes down.
-    async fn serve(&self) -> io::Result<()> {
+    async fn serve(&self, is_restarting: bool) -> io::Result<()> {
         let (mut rival, mut turn, mut claimed, mut due) = (Rival::default(), 0, Instant::now(), Instant::now());
-        // After a boot, the stored feed can name an address that has moved meanwhile.
-        if self.claim().revision == 0 {
+        // After a boot or an outage of the link, the feed can name an address that has moved meanwhile.
+        if self.claim().revision == 0 || is_restarting {
             self.send_claim();
             due += CLAIM_PAUSE;
         }
@@ -207,9 +215,11 @@ impl Responder {
         }
     }
 
-    async fn run(self) {
-        tracing::info!(address = %self.address, "announcing a load balancer address");
-        if let Err(error) = self.serve().await {
+    async fn run(self, is_restarting: bool) {
+        if !is_restarting {
+            tracing::info!(address = %self.address, "announcing a load balancer address");
+        }
+        if let Err(error) = self.serve(is_restarting).await {
             tracing::debug!(%error, address = %self.address, "stopped announcing an address");
         }
     }

@@ -62,6 +62,14 @@ pub fn networks() -> Vec<(String, IpNet)> {
     nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(network).collect()
 }
 
+/// The names of the interfaces that are down, or have no carrier.
+pub fn links_without_carrier() -> std::collections::BTreeSet<String> {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    all.filter(|one| !one.flags.contains(nix::net::if_::InterfaceFlags::IFF_RUNNING))
+        .map(|one| one.interface_name)
+        .collect()
+}
+
 /// An address of this machine with its prefix length.
 pub fn network_of(address: IpAddr) -> Option<IpNet> {
     networks().into_iter().map(|(_, network)| network).find(|network| network.addr() == address)

@@ -29,7 +29,7 @@ mod stamps;
 mod stranded;
 
 pub use edge::Counters as IngressCounts;
-pub use host::{filter_bridges, network_of, networks, source_for};
+pub use host::{filter_bridges, links_without_carrier, network_of, networks, source_for};
 pub use proxy::Ports as IngressPorts;
 pub use route_watch::{RouteWatch, foreign_routes};
 
@@ -222,6 +222,11 @@ impl Daemon {
     /// The failures since the last call that did not prevent the rules from being applied.
     pub fn take_problems(&mut self) -> Vec<Error> {
         take(&mut self.problems)
+    }
+
+    /// Makes the next update announce this node's addresses again, after a change of a link.
+    pub fn announce_again(&mut self) {
+        self.announcers.restart();
     }
 
     /// Returns when another program has changed nftables, so that `inspect` is due.

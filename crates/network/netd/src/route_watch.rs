@@ -1,4 +1,4 @@
-//! Notices when another program removes the worker's routes, so that they return at once.
+//! Notices when a link changes, or another program removes the worker's routes, so that they return at once.
 //!
 //! systemd-networkd removes the routes that it does not know whenever it configures a link. The kernel removes them
 //! with a link's address, without a notification; they can be added again when the link's own route returns.
@@ -10,6 +10,7 @@ use netplan::host::ROUTE_PROTOCOL;
 use proxy::listeners::Task;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::RuleAttribute;
 use std::net::IpAddr;
@@ -30,9 +31,9 @@ pub struct RouteWatch {
 
 impl RouteWatch {
     pub fn start() -> std::io::Result<RouteWatch> {
-        use MulticastGroup::{Ipv4Route, Ipv4Rule, Ipv6Route, Ipv6Rule};
+        use MulticastGroup::{Ipv4Route, Ipv4Rule, Ipv6Route, Ipv6Rule, Link};
         let (connection, handle, messages) =
-            rtnetlink::new_multicast_connection(&[Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule])?;
+            rtnetlink::new_multicast_connection(&[Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule, Link])?;
         let disturbed = Arc::new(Notify::new());
         let reporting = report(messages.map(|(message, _)| needs_repair(&message.payload)), disturbed.clone());
         let task = Task::spawn(async move {
@@ -93,10 +94,19 @@ fn needs_repair(payload: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
         NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRule(rule)) => {
             rule.attributes.contains(&RuleAttribute::Table(mesh::PORT.into()))
         }
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link)) => {
+            is_outward(link)
+        }
         // Notifications were lost.
         NetlinkPayload::Overrun(_) => true,
         _ => false,
     }
+}
+
+/// Whether a link is neither a container's nor one that Balsa changes itself.
+fn is_outward(link: &LinkMessage) -> bool {
+    let is_other = |name: &str| !["veth", "balsa"].iter().any(|prefix| name.starts_with(prefix));
+    link.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::IfName(name) if is_other(name)))
 }
 
 fn is_own(route: &RouteMessage) -> bool {
@@ -127,7 +137,16 @@ mod tests {
     #[test]
     fn the_loss_of_an_own_route_and_the_return_of_a_link_need_a_repair() {
         let (own, kernel, bgp) = (98, 2, 186);
+        let link = |name: &str| {
+            let mut link = LinkMessage::default();
+            link.attributes.push(LinkAttribute::IfName(name.into()));
+            RouteNetlinkMessage::NewLink(link)
+        };
         for (message, expected) in [
+            (link("eth1"), true),
+            (link("veth12ab"), false),
+            (link(netplan::BRIDGE), false),
+            (link(mesh::DEVICE), false),
             (DelRoute(route(own, "10.224.1.0")), true),
             (NewRoute(route(kernel, "10.0.0.0")), true),
             (NewRoute(route(own, "10.224.1.0")), false),

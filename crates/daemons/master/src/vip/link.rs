@@ -113,6 +113,11 @@ impl Rivals {
 }
 
 /// The MAC address and the index of the masters' interface.
+pub(super) fn usable(vip: &Vip) -> super::carrier::Usable {
+    let is_running = |entry: &InterfaceAddress| entry.flags.contains(nix::net::if_::InterfaceFlags::IFF_RUNNING);
+    entries_of(&vip.interface).ok()?.iter().any(is_running).then(|| interface_of(vip).ok())?
+}
+
 fn interface_of(vip: &Vip) -> Result<(Mac, u32)> {
     let link = |entry: &InterfaceAddress| entry.address?.as_link_addr().and_then(LinkAddr::addr);
     let mac = entries_of(&vip.interface)?.iter().find_map(link);

@@ -7,6 +7,7 @@
 //! process's files are closed from the highest number down, so the interface has a number below every
 //! connection's (`Seat`).
 
+mod carrier;
 mod interface;
 mod link;
 mod refusal;
@@ -73,6 +74,20 @@ async fn hold(vip: &Vip, seat: &mut Seat) -> Result<Announcer> {
     Ok(announcer)
 }
 
+/// A link that was created again has another index, and can have another hardware address.
+fn reopen(vip: &Vip, held: &mut Option<(Announcer, Instant)>, rivals: &mut Option<(Rivals, Rivalry)>) {
+    if let Some((announcer, _)) = held
+        && let Ok(new) = Announcer::open(vip)
+    {
+        *announcer = new;
+    }
+    if let Some((rivals, _)) = rivals
+        && let Ok(new) = Rivals::open(vip)
+    {
+        *rivals = new;
+    }
+}
+
 /// Whether somebody else serves at the address.
 async fn is_served(address: SocketAddr) -> bool {
     matches!(tokio::time::timeout(PROBE_MAX, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
@@ -90,12 +105,27 @@ pub(crate) struct Place {
 
 /// Keeps the address where it belongs, for ever. `rank` counts this master among the members by name.
 /// `leaving` tells the listener whose connections to end.
-pub(crate) async fn keep(
+pub(crate) async fn run(
+    place: Place,
+    store: Store,
+    (rank, hand_over): (impl Fn() -> u32, impl Fn()),
+    seat: Seat,
+    leaving: watch::Sender<Option<IpAddr>>,
+) {
+    let (vip, (usable, link)) = (place.vip.clone(), watch::channel(None));
+    tokio::select! {
+        () = carrier::watch(&vip, &store, &usable, hand_over) => {}
+        () = keep(place, store.clone(), rank, seat, leaving, link) => {}
+    }
+}
+
+async fn keep(
     Place { vip, port, own, election }: Place,
     store: Store,
     rank: impl Fn() -> u32,
     mut seat: Seat,
     leaving: watch::Sender<Option<IpAddr>>,
+    mut usable: watch::Receiver<carrier::Usable>,
 ) {
     let address = vip.address;
     match link::is_on_network(&vip) {
@@ -125,6 +155,9 @@ pub(crate) async fn keep(
             Some(_) => None,
             None => leaderless_since.or(Some(Instant::now())),
         };
+        if usable.has_changed().unwrap_or(false) && usable.borrow_and_update().is_some() {
+            reopen(&vip, &mut held, &mut rivals);
+        }
         let leaderless = leaderless_since.map_or(Duration::ZERO, |since| since.elapsed());
         let turn = turn(election, rank());
         let is_held_since = |since: Instant| held.as_ref().is_some_and(|(_, taken)| *taken >= since);
@@ -137,7 +170,7 @@ pub(crate) async fn keep(
             }
             Claim::Hold => true,
             // It would answer itself.
-            Claim::HoldIfFree if held.is_some() => false,
+            Claim::HoldIfFree if held.is_some() || usable.borrow().is_none() => false,
             Claim::HoldIfFree => !is_served((address, port).into()).await,
             Claim::Leave => false,
         };

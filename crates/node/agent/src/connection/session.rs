@@ -200,6 +200,7 @@ async fn hold(
     let mut features = shared.node.features.subscribe();
     let mut tunnel = shared.network.tunnel.as_ref().map(watch::Sender::subscribe);
     let digests = shared.network.feed.lock().digests();
+    let (mut inspected, links) = (shared.network.links.subscribe(), node::addresses::links(&shared.options));
     let hello = pb::Hello {
         feed: Some(digests),
         trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
@@ -208,7 +209,7 @@ async fn hold(
         epoch: shared.connection.newest.lock().0,
         session,
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
-        links: node::addresses::links(&shared.options),
+        links: links.clone(),
         proxy_ports: node::proxy_ports(&shared.node),
         tunnel: shared.network.tunnel_report(),
         feature_level: state::FEATURE_LEVEL,
@@ -273,6 +274,10 @@ async fn hold(
             () = &mut suspicions => return Ok(ClosedBy::Worker),
             // The next hello has the new capabilities.
             _ = features.changed() => return Ok(ClosedBy::Worker),
+            // It also has the links, by which the masters choose the node that announces an address.
+            _ = inspected.changed() => if inspected.borrow().as_ref().is_some_and(|now| *now != links) {
+                return Ok(ClosedBy::Worker);
+            },
             message = incoming.next(), if is_ready => match message {
                 None => return Ok(ClosedBy::Master),
                 Some(message) => {

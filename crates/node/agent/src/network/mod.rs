@@ -60,6 +60,8 @@ pub(crate) struct State {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
+    /// The host's links at the last inspection.
+    pub(crate) links: watch::Sender<Option<Vec<String>>>,
     /// The address of the newest session.
     pub(crate) session: watch::Sender<Option<String>>,
     pub(crate) reached: Mutex<api::Reached>,
@@ -79,6 +81,7 @@ impl State {
             blocked_dns: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
+            links: watch::Sender::default(),
             session: watch::Sender::default(),
             findings: watch::Sender::default(),
             reached: Mutex::new(
@@ -242,6 +245,7 @@ pub(crate) async fn keep(state: &State) {
         }
         let mut is_inspecting = Instant::now() >= inspect_at;
         if is_inspecting {
+            state.links.send_replace(Some(crate::node::addresses::links(&state.options)));
             daemon.inspect().await;
             report_blocked_dns(state, daemon.blocked_dns());
             problems.forget_solved();
@@ -296,9 +300,9 @@ pub(crate) async fn keep(state: &State) {
                 () = daemon.rules_disturbed() => break inspect_at = Instant::now(),
                 () = daemon.edge_changed() => if daemon.lacks_edge() { break },
                 Some(()) = OptionFuture::from(routes.as_ref().map(netd::RouteWatch::disturbed)) => {
-                    tracing::debug!("the host's routes have changed");
-                    inspect_at = Instant::now();
-                    break;
+                    tracing::debug!("the host's routes or links have changed");
+                    daemon.announce_again();
+                    break inspect_at = Instant::now();
                 }
                 () = tokio::time::sleep_until(due_at) => break,
             }

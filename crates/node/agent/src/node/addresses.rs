@@ -70,12 +70,15 @@ fn choose_links(mut all: Vec<(String, IpNet)>, own: &[IpAddr], masters: &[Socket
     all.iter().take(LINKS_MAX).map(|(_, network)| network.to_string()).collect()
 }
 
-/// The host's addresses with their prefix lengths. They show whether another worker or a pool address is on one of its
-/// links, and whether its session is translated.
+/// The host's usable addresses with their prefix lengths. They show whether another worker or a pool address is on one
+/// of its links, and whether its session is translated.
 pub(crate) fn links(options: &Options) -> Vec<String> {
     let Some(network) = &options.network else { return Vec::new() };
     let own = Vec::from_iter(options.node.address.parse().into_iter().chain(options.node.secondary_address));
-    choose_links(netd::networks(), &own, &network.masters)
+    let (mut all, dead) = (netd::networks(), netd::links_without_carrier());
+    // The other nodes' routes depend on the own addresses, and their probes notice when that link fails.
+    all.retain(|(interface, network)| !dead.contains(interface) || own.contains(&network.addr()));
+    choose_links(all, &own, &network.masters)
 }
 
 #[cfg(test)]
