@@ -6,6 +6,7 @@
 mod admission;
 pub mod boot;
 mod ending;
+pub mod full_disk;
 mod hooks;
 pub mod image_grants;
 mod images;

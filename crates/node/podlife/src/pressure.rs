@@ -8,7 +8,7 @@ use objects::{Quantity, Value, ValueExt};
 use std::collections::BTreeMap;
 
 /// Pods of this priority or higher are never evicted.
-const CRITICAL: i64 = 2_000_000_000;
+pub(crate) const CRITICAL: i64 = 2_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
@@ -77,9 +77,26 @@ pub struct Usage {
     pub inodes: i64,
     /// The number of processes and threads.
     pub pids: i64,
+    /// For each writable claim on the node's disk: its bytes or its files, and how many it has requested.
+    pub claims: Vec<(i64, i64)>,
 }
 
 impl Usage {
+    pub fn footprint(&self, pod: &Value, resource: Resource) -> crate::full_disk::Footprint {
+        let sum = |of: fn(&(i64, i64)) -> i64| self.claims.iter().map(of).fold(0, i64::saturating_add);
+        crate::full_disk::Footprint {
+            own: self.of(resource),
+            own_excess: self.excess(pod, resource).max(0),
+            claims: sum(|(used, _)| *used),
+            claims_excess: sum(|(used, requested)| (used - requested).max(0)),
+            priority: Pod::of(pod).spec().priority().unwrap_or(0),
+        }
+    }
+
+    fn excess(&self, pod: &Value, resource: Resource) -> i64 {
+        self.of(resource) - objects::needs::requests(pod).get(resource.name()).copied().unwrap_or(0)
+    }
+
     fn of(&self, resource: Resource) -> i64 {
         match resource {
             Resource::Memory => self.memory,
@@ -119,10 +136,10 @@ pub fn over_limit(pod: &Value, usage: &Usage) -> Option<String> {
         .then(|| format!("Pod ephemeral local storage usage exceeds the total limit of containers, {limit} bytes. "))
 }
 
-/// The pod to evict first: one that exceeds its request, then the lowest priority, then the largest excess.
+/// The pod to evict for memory or process IDs: one that exceeds its request, then the lowest priority, then the largest excess.
 pub fn victim(resource: Resource, pods: &[(Value, Usage)]) -> Option<&Value> {
     let rank = |(pod, usage): &&(Value, Usage)| {
-        let excess = usage.of(resource) - objects::needs::requests(pod).get(resource.name()).copied().unwrap_or(0);
+        let excess = usage.excess(pod, resource);
         (excess <= 0, Pod::of(pod).spec().priority().unwrap_or(0), -excess)
     };
     pods.iter().filter(|pod| rank(pod).1 < CRITICAL).min_by_key(rank).map(|(pod, _)| pod)
@@ -186,12 +203,9 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_with_the_most_processes_or_files_goes_first() {
-        let pod = |name: &str, pids, inodes| {
-            (json!({"metadata": {"name": name}}), Usage { pids, inodes, ..Usage::default() })
-        };
-        let pods = [pod("forks", 900, 1), pod("writes", 2, 900)];
-        let first = |resource| victim(resource, &pods).unwrap().text("metadata.name");
-        assert_eq!([first(Resource::Pids), first(Resource::Inodes)], ["forks", "writes"]);
+    fn the_pod_with_the_most_processes_goes_first() {
+        let pod = |name: &str, pids| (json!({"metadata": {"name": name}}), Usage { pids, ..Usage::default() });
+        let pods = [pod("writes", 2), pod("forks", 900)];
+        assert_eq!(victim(Resource::Pids, &pods).unwrap().text("metadata.name"), "forks");
     }
 }

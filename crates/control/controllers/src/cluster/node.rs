@@ -28,11 +28,12 @@ const SILENT_POLL_MS: i64 = 1_000;
 const COMPONENT: &str = "node-controller";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 /// Conditions that keep new pods away while they hold, and their taints.
 const PRESSURES: [(&str, &str); 5] = [
     (objects::kinds::node::RUNTIME_UNAVAILABLE, "node.kubernetes.io/runtime-unavailable"),
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
+    ("DiskPressure", DISK_PRESSURE),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
@@ -135,7 +136,11 @@ fn set_taints(node: &mut Value, ready: &str, now: Timestamp) {
         _ => vec![(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute")],
     };
     let pressures = PRESSURES.iter().filter(|(ty, _)| condition(node, ty) == "True");
-    wanted.extend(pressures.map(|(_, key)| (*key, "NoSchedule")));
+    // A pod that cleans up a full volume must be able to start beside it.
+    let is_soft = |ty: &str| {
+        objects::views::Node::of(node).status().conditions().find(ty).reason() == objects::kinds::node::CLAIMS_FILL_DISK
+    };
+    wanted.extend(pressures.map(|(ty, key)| (*key, if is_soft(ty) { "PreferNoSchedule" } else { "NoSchedule" })));
     if node.at("spec.unschedulable") == true {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
@@ -149,7 +154,9 @@ fn set_taints(node: &mut Value, ready: &str, now: Timestamp) {
     let mut taints = node.items("spec.taints").to_vec();
     taints.retain(|taint| {
         let (key, effect) = name(taint);
-        !is_ours(&key) || effect == "PreferNoSchedule" || wanted.contains(&(key.as_str(), effect.as_str()))
+        !is_ours(&key)
+            || (effect == "PreferNoSchedule" && key != DISK_PRESSURE)
+            || wanted.contains(&(key.as_str(), effect.as_str()))
     });
     for taint in wanted {
         if !has(&taints, &taint) {

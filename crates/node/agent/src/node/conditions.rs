@@ -24,13 +24,17 @@ pub(super) fn all(state: &State) -> Vec<Value> {
     if let Some(outage) = &*state.health.borrow() {
         add(RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message());
     }
-    let short = state.pressure.borrow().clone();
+    let super::protection::Pressure { short, is_of_claims } = state.pressure.borrow().clone();
     if short.contains(&Resource::Memory) {
         add("MemoryPressure", true, "KubeletHasInsufficientMemory", "worker has insufficient memory available");
     } else {
         add("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available");
     }
-    if state.fitness.borrow().is_full || short.contains(&Resource::Disk) || short.contains(&Resource::Inodes) {
+    let (is_full, is_short) =
+        (state.fitness.borrow().is_full, short.contains(&Resource::Disk) || short.contains(&Resource::Inodes));
+    if is_short && is_of_claims && !is_full {
+        add("DiskPressure", true, objects::kinds::node::CLAIMS_FILL_DISK, "local volumes fill the worker's disk");
+    } else if is_full || is_short {
         add("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure");
     } else {
         add("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure");

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 mod conditions;
 pub(crate) mod devices;
 pub mod fitness;
+mod full_disk;
 pub(crate) mod health;
 pub(crate) mod protection;
 pub(crate) mod shutdown;
@@ -52,7 +53,7 @@ pub(crate) struct State {
     /// `Some` once the host is shutting down.
     pub(crate) shutdown: watch::Sender<Option<shutdown::Progress>>,
     /// The resources that the node is short of.
-    pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
+    pub(crate) pressure: watch::Sender<protection::Pressure>,
 }
 
 impl State {

@@ -1,13 +1,15 @@
 //! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
 
+use super::full_disk::{Episode, Writers};
 use crate::assigned::Pods;
 use crate::assigned::assignment::Evicted;
 use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
-use crate::{assigned::paths, volumes::usage};
+use crate::{assigned::paths, volumes::claims, volumes::usage};
 use crate::{images, logs};
 use objects::views::{Pod, Volume};
 use objects::{Event, Value};
+use podlife::full_disk::Shortage;
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;
 use std::collections::BTreeMap;
@@ -15,6 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Pressure {
+    pub(crate) short: Vec<Resource>,
+    /// The disk is short because of claims, and has room for other pods.
+    pub(crate) is_of_claims: bool,
+}
 
 /// For freeing resources and evicting pods.
 pub(crate) struct State {
@@ -24,7 +33,8 @@ pub(crate) struct State {
     events: Events,
     images: Arc<images::State>,
     logs: Arc<logs::State>,
-    pressure: watch::Sender<Vec<Resource>>,
+    pressure: watch::Sender<Pressure>,
+    pub(crate) writers: Writers,
 }
 
 impl State {
@@ -33,9 +43,9 @@ impl State {
         events: Events,
         images: Arc<images::State>,
         logs: Arc<logs::State>,
-        pressure: watch::Sender<Vec<Resource>>,
+        pressure: watch::Sender<Pressure>,
     ) -> State {
-        State { events, images, logs, pressure, options, pods, worlds }
+        State { events, images, logs, pressure, options, pods, worlds, writers: Writers::default() }
     }
 }
 
@@ -88,14 +98,23 @@ fn amounts(state: &State, resource: Resource) -> Option<(i64, i64)> {
     }
 }
 
-/// The usage of the active pods that `is_wanted` selects. Directories are read only if `resource` needs it.
-async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resource) -> Vec<(Value, Usage)> {
-    let pods: Vec<Value> = {
+/// Which pods are measured.
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+    WithStorageLimit,
+    /// With their claims.
+    All,
+}
+
+/// The usage of the active pods. Directories are read only if `resource` needs it.
+async fn measure(state: &State, scope: Scope, resource: Resource) -> Vec<(Value, Usage)> {
+    let pods: Vec<crate::Assignment> = {
         let pods = state.pods.lock();
         let assignments = pods.values().map(|pod| pod.borrow());
+        let is_wanted = |pod: &Value| scope == Scope::All || pressure::has_storage_limit(pod);
         assignments
             .filter(|one| one.holds_its_place() && one.evicted.is_none() && is_wanted(&one.pod))
-            .map(|one| one.pod.clone())
+            .map(|one| one.clone())
             .collect()
     };
     if pods.is_empty() {
@@ -113,8 +132,11 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
     let (sandboxes, volumes, logs) =
         (state.worlds.borrow().clone(), paths::volumes_dir(&state.options.dir), paths::logs_dir(&state.options.dir));
     let (runtime, messages) = (state.options.runtime.clone(), paths::messages_dir(&state.options.dir));
-    let of_pod = move |pod: Value| {
-        let (uid, mut used) = (Pod::of(&pod).uid(), Usage::default());
+    let data = state.options.dir.clone();
+    let of_pod = move |assignment: crate::Assignment| {
+        let claims = if scope == Scope::All { measure_claims(&assignment, &data, resource) } else { Vec::new() };
+        let pod = assignment.pod;
+        let (uid, mut used) = (Pod::of(&pod).uid(), Usage { claims, ..Usage::default() });
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
             let own = containers.get(&container.id).copied().unwrap_or_default();
             used.memory += own.memory;
@@ -146,6 +168,15 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
     crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
 }
 
+fn measure_claims(assignment: &crate::Assignment, data: &std::path::Path, resource: Resource) -> Vec<(i64, i64)> {
+    let all = || claims::on_disk_of(assignment, data).into_iter();
+    match resource {
+        Resource::Disk => all().map(|(dir, request)| (usage::below(&dir), request)).collect(),
+        Resource::Inodes => all().map(|(dir, _)| (usage::files_below(&dir), 0)).collect(),
+        Resource::Memory | Resource::Pids => Vec::new(),
+    }
+}
+
 fn evict(state: &State, pod: Pod, evicted: Evicted) {
     tracing::warn!(pod = pod.name(), why = evicted.message, "evicting a pod");
     state.events.about_pod(&pod.tree(), Event::warning("Evicted", &evicted.message), "");
@@ -158,7 +189,7 @@ fn evict(state: &State, pod: Pod, evicted: Evicted) {
 async fn enforce_limits(state: &State) {
     loop {
         tokio::time::sleep(LIMITS_EVERY).await;
-        for (pod, usage) in measure(state, pressure::has_storage_limit, Resource::Disk).await {
+        for (pod, usage) in measure(state, Scope::WithStorageLimit, Resource::Disk).await {
             if let Some(message) = pressure::over_limit(&pod, &usage) {
                 evict(state, Pod::of(&pod), Evicted { message, is_disruption: false });
             }
@@ -166,60 +197,87 @@ async fn enforce_limits(state: &State) {
     }
 }
 
+fn is_of_disk(resource: Resource) -> bool {
+    matches!(resource, Resource::Disk | Resource::Inodes)
+}
+
+fn shortages(state: &State, protection: Protection) -> Vec<(Resource, Shortage)> {
+    let shortage = |(resource, threshold): (Resource, Threshold)| {
+        let (available, capacity) = amounts(state, resource)?;
+        let threshold = threshold.of(capacity);
+        (available < threshold).then_some((resource, Shortage { available, threshold }))
+    };
+    let thresholds = [
+        (Resource::Memory, protection.memory),
+        (Resource::Pids, protection.pids),
+        (Resource::Disk, protection.disk),
+        (Resource::Inodes, protection.inodes),
+    ];
+    thresholds.into_iter().filter_map(shortage).collect()
+}
+
+/// Evicts a pod, and waits until it has freed its resources.
+async fn evict_for(state: &State, pod: Pod<'_>, resource: Resource, Shortage { available, threshold }: Shortage) {
+    let shown = |amount: i64| match resource {
+        Resource::Memory | Resource::Disk => format!("{}Ki", amount / 1024),
+        Resource::Inodes | Resource::Pids => amount.to_string(),
+    };
+    let message = format!(
+        "The node was low on resource: {}. Threshold quantity: {}, available: {}. ",
+        resource.name(),
+        shown(threshold),
+        shown(available)
+    );
+    evict(state, pod, Evicted { message, is_disruption: true });
+    let (uid, deadline) = (pod.uid(), Instant::now() + RECLAIM_MAX);
+    while Instant::now() < deadline
+        && (paths::volumes_dir(&state.options.dir).join(uid).exists()
+            || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
+    {
+        tokio::time::sleep(CHECK_EVERY / 4).await;
+    }
+}
+
+async fn relieve_disk(state: &State, episode: &mut Episode, shortage: Shortage) {
+    let has_freed = crate::logs::retention::expire(&state.logs, Duration::ZERO).await
+        || crate::images::reclaim(&state.images).await;
+    if has_freed || !episode.is_due(shortage) {
+        return;
+    }
+    let pods = measure(state, Scope::All, episode.resource).await;
+    if let Some(pod) = episode.judge(&pods, shortage, &state.writers) {
+        evict_for(state, pod, episode.resource, shortage).await;
+    }
+}
+
 async fn relieve(state: &State, protection: Protection) {
     let mut last_short: BTreeMap<Resource, Instant> = BTreeMap::new();
+    let (mut episode, mut is_of_claims) = (None::<Episode>, false);
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let shortage = |(resource, threshold): (Resource, Threshold)| {
-            let (available, capacity) = amounts(state, resource)?;
-            (available < threshold.of(capacity)).then_some((resource, threshold.of(capacity), available))
-        };
-        let short: Vec<_> = [
-            (Resource::Memory, protection.memory),
-            (Resource::Pids, protection.pids),
-            (Resource::Disk, protection.disk),
-            (Resource::Inodes, protection.inodes),
-        ]
-        .into_iter()
-        .filter_map(shortage)
-        .collect();
+        let short = shortages(state, protection);
         last_short.retain(|_, at| at.elapsed() < protection.transition);
-        for (resource, ..) in &short {
+        for (resource, _) in &short {
             if last_short.insert(*resource, Instant::now()).is_none() {
-                state.events.about_node(Event::warning(
-                    "EvictionThresholdMet",
-                    format!("Attempting to reclaim {}", resource.name()),
-                ));
+                let message = format!("Attempting to reclaim {}", resource.name());
+                state.events.about_node(Event::warning("EvictionThresholdMet", message));
             }
         }
-        let now: Vec<Resource> = last_short.keys().copied().collect();
-        state.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
-        let Some(&(resource, threshold, available)) = short.first() else { continue };
-        if matches!(resource, Resource::Disk | Resource::Inodes)
-            && (crate::logs::retention::expire(&state.logs, Duration::ZERO).await
-                || crate::images::reclaim(&state.images).await)
-        {
-            continue;
+        let of_disk = short.iter().find(|(resource, _)| is_of_disk(*resource));
+        episode.take_if(|episode| of_disk.is_none_or(|(resource, _)| *resource != episode.resource));
+        match of_disk {
+            Some((_, shortage)) => {
+                is_of_claims = episode.as_ref().is_some_and(|one| one.is_of_claims) && !shortage.is_severe()
+            }
+            None => state.writers.release(),
         }
-        let pods = measure(state, |_| true, resource).await;
-        let Some(pod) = pressure::victim(resource, &pods) else { continue };
-        let shown = |amount: i64| match resource {
-            Resource::Memory | Resource::Disk => format!("{}Ki", amount / 1024),
-            Resource::Inodes | Resource::Pids => amount.to_string(),
-        };
-        let message = format!(
-            "The node was low on resource: {}. Threshold quantity: {}, available: {}. ",
-            resource.name(),
-            shown(threshold),
-            shown(available)
-        );
-        evict(state, Pod::of(pod), Evicted { message, is_disruption: true });
-        let (uid, deadline) = (Pod::of(pod).uid(), Instant::now() + RECLAIM_MAX);
-        while Instant::now() < deadline
-            && (paths::volumes_dir(&state.options.dir).join(uid).exists()
-                || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
-        {
-            tokio::time::sleep(CHECK_EVERY / 4).await;
+        let now = Pressure { short: last_short.keys().copied().collect(), is_of_claims };
+        state.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
+        let Some(&(resource, shortage)) = short.first() else { continue };
+        if is_of_disk(resource) {
+            relieve_disk(state, episode.get_or_insert_with(|| Episode::new(resource)), shortage).await;
+        } else if let Some(pod) = pressure::victim(resource, &measure(state, Scope::All, resource).await) {
+            evict_for(state, Pod::of(pod), resource, shortage).await;
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Performed {
     /// A container may be waiting for a volume.
     pub(super) is_starting: bool,
     pub(super) needs_lease: bool,
-    /// Another instance of the pod may still run, here or on another node.
+    /// Another instance of the pod may still run, here or on another node, or has filled the disk.
     pub(super) awaits_predecessor: bool,
     /// The time until a clean-up that has failed may be retried.
     pub(super) retry_in: Option<Duration>,
@@ -82,10 +82,12 @@ impl Task<'_> {
 
     fn awaits_predecessor(&mut self) -> bool {
         let awaited = boot::obstacle(&self.assignment).or_else(|| twins::awaited(self.shared, &self.assignment));
-        let Some(why) = awaited else { return false };
+        let full =
+            || Some(("WaitingForDiskSpace", self.shared.protection.writers.obstacle(Pod::of(&self.assignment.pod))?));
+        let Some((reason, why)) = awaited.map(|why| ("WaitingForPredecessor", why)).or_else(full) else { return false };
         if self.reports.predecessor.as_ref() != Some(&why) {
             tracing::info!(pod = Pod::of(&self.assignment.pod).name(), why, "a pod waits to start");
-            self.note("Warning", "WaitingForPredecessor", why.clone(), "");
+            self.note("Warning", reason, why.clone(), "");
             self.reports.predecessor = Some(why);
         }
         true

@@ -142,6 +142,20 @@ fn backing(sources: &Sources, volume: Volume, data: &Path) -> Result<Backing, Mi
     })
 }
 
+/// The directory and the requested bytes of each claim through which the pod can fill the file system of `data`.
+pub(crate) fn on_disk_of(assignment: &crate::Assignment, data: &Path) -> Vec<(PathBuf, i64)> {
+    let sources = Sources { assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
+    let device = |path: &Path| path.metadata().ok().map(|meta| std::os::unix::fs::MetadataExt::dev(&meta));
+    let of_volume = |volume: Volume| {
+        let Ok(Backing::Directory(path)) = backing(&sources, volume, data) else { return None };
+        let requests = PersistentVolumeClaim::of(bound(&sources, volume.name()).ok()?.0).spec().resources().requests();
+        let request =
+            requests.storage().as_str().and_then(objects::Quantity::parse).map_or(0, objects::Quantity::value);
+        (!is_read_only(&sources, volume) && device(&path) == device(data)).then_some((path, request))
+    };
+    Pod::of(&assignment.pod).spec().volumes().iter().filter_map(of_volume).collect()
+}
+
 async fn mount_nfs(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     std::fs::create_dir_all(at)?;
     let mut command = tokio::process::Command::new("mount");

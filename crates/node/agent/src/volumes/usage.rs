@@ -29,12 +29,16 @@ pub(crate) fn total(dir: &Path, names: &[String]) -> i64 {
 
 /// The number of files in these volumes.
 pub(crate) fn count_files(dir: &Path, names: &[String]) -> i64 {
-    let counts = names.iter().map(|name| add_up(&dir.join(name), |_| 1));
+    let counts = names.iter().map(|name| files_below(&dir.join(name)));
     counts.fold(0, i64::saturating_add).min(UNMEASURABLE as i64)
 }
 
+pub(crate) fn files_below(dir: &Path) -> i64 {
+    add_up(dir, |_| 1)
+}
+
 /// Bytes on disk below a directory.
-fn below(dir: &Path) -> i64 {
+pub(crate) fn below(dir: &Path) -> i64 {
     // The kernel counts in blocks of 512 bytes, whatever the file system's.
     add_up(dir, |meta| meta.blocks().saturating_mul(512))
 }
