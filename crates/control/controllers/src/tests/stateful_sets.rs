@@ -50,16 +50,20 @@ fn an_update_goes_down_to_the_partition_and_a_rollback_reuses_its_revision() {
 #[test]
 fn a_new_template_replaces_the_only_pod_while_it_is_unready_only_if_nothing_runs_in_it() {
     let (running, waiting) = (json!([{"state": {"running": {}}}]), json!([{"state": {"waiting": {}}}]));
+    let in_post_start = json!([{"containerID": "c", "state": {"waiting": {"reason": "ContainerCreating"}}}]);
     for (status, tags) in [
         (json!({"phase": "Running", "containerStatuses": running}), "1"),
         (json!({"phase": "Pending", "initContainerStatuses": running, "containerStatuses": waiting}), "1"),
         (json!({"phase": "Running", "containerStatuses": waiting}), "2"),
         (json!({"phase": "Pending"}), "2"),
+        (json!({"phase": "Pending", "containerStatuses": in_post_start}), "1"),
     ] {
-        let mut cluster = Cluster::new();
-        let set = cluster.workload(registry::STATEFUL_SET, json!({}));
-        cluster.patch(&key(registry::POD, "w-0"), json!({"status": status}));
-        assert_eq!(cluster.set_image(&set, "i:2").tags(), tags, "{status}");
+        for policy in ["OrderedReady", "Parallel"] {
+            let mut cluster = Cluster::new();
+            let set = cluster.workload(registry::STATEFUL_SET, json!({"spec": {"podManagementPolicy": policy}}));
+            cluster.patch(&key(registry::POD, "w-0"), json!({"status": status}));
+            assert_eq!(cluster.set_image(&set, "i:2").tags(), tags, "{policy} {status}");
+        }
     }
 }
 

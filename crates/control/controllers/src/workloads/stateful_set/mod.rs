@@ -83,7 +83,11 @@ fn has_running_container(pod: Pod) -> bool {
         return status.phase() == PodPhase::Running;
     }
     let mut containers = status.init_container_statuses().iter().chain(status.container_statuses().iter());
-    containers.any(|container| container.state().running().is_set())
+    // During its `postStart` hook, a container has an ID and is still shown as being created.
+    containers.any(|container| {
+        let is_starting = ["ContainerCreating", "PodInitializing"].contains(&container.state().waiting().reason());
+        container.state().running().is_set() || (is_starting && !container.container_id().is_empty())
+    })
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -179,8 +183,13 @@ impl Set<'_> {
         if !self.rolls() || ordinal < self.partition() || pod.header.ready || is_at(pod, self.update) {
             return false;
         }
-        // The first revision is the current one even if it is broken. A pod of it that runs may be recovering its data.
-        !is_at(pod, self.current) || (self.pods.len() == 1 && !has_running_container(pod.view()))
+        // The first revision is the current one even if it is broken.
+        !is_at(pod, self.current) || (self.pods.len() == 1 && !self.may_be_recovering(pod))
+    }
+
+    /// The only pod runs and is not ready, as a database does while it recovers its data.
+    fn may_be_recovering(&self, pod: &Record) -> bool {
+        self.pods.len() == 1 && !pod.header.ready && is_at(pod, self.current) && has_running_container(pod.view())
     }
 
     fn create(&self, ordinal: i64, room: &mut Option<usize>, context: &mut Context, plan: &mut Plan) {
@@ -259,7 +268,7 @@ impl Set<'_> {
             let is_available = self.available.contains(ordinal);
             if is_at(pod, self.update) || pod.header.deletion.is_some() {
                 n_updating += i64::from(!is_available);
-            } else if n_updating < limit && (room > 0 || !is_available) {
+            } else if n_updating < limit && (room > 0 || !is_available) && !self.may_be_recovering(pod) {
                 workload::delete_pod(pod, (self.record, COMPONENT), context, plan);
                 (room, n_updating) = (room - i64::from(is_available), n_updating + 1);
             } else if n_updating >= limit {
