@@ -196,7 +196,7 @@ pub(crate) fn mount(pod: &mut Value, account: ServiceAccount, view: &View, rng: 
     }
     let volume = token::volume_of(pod).cloned().unwrap_or_else(|| {
         json!({"name": ([VOLUME_PREFIX, &rng.suffix(5)].concat()), "projected": {"defaultMode": 420, "sources": [
-            {"serviceAccountToken": {"expirationSeconds": 3_607, "path": "token"}},
+            {"serviceAccountToken": {"expirationSeconds": token::OF_DEFAULT_VOLUME_S, "path": "token"}},
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
         ]}})

@@ -4,6 +4,9 @@ use crate::views::{Container, Pod, ServiceAccountTokenProjection};
 use crate::{FieldErrors, Key, Value, ValueExt, registry};
 
 pub const DEFAULT_S: i64 = 3_600;
+/// The lifetime that the default volume asks for. As in Kubernetes, it marks a token that is extended.
+pub const OF_DEFAULT_VOLUME_S: i64 = 3_607;
+const EXTENDED_S: i64 = 365 * 86_400;
 /// The volume that admission adds to pods: its name's prefix, and where it is mounted.
 pub const VOLUME_PREFIX: &str = "kube-api-access-";
 pub const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -22,6 +25,11 @@ pub fn signing_secret() -> Key {
 pub fn assigned_name(source: &Value) -> String {
     let source = ServiceAccountTokenProjection::of(source);
     format!("{}/{}", Value::from(source.expiration_seconds()), source.audience())
+}
+
+/// The lifetime of a token that is bound to a pod. Old clients read the default token only once.
+pub fn lifetime_in_pod_s(asked_s: i64, is_for_api: bool) -> i64 {
+    if asked_s == OF_DEFAULT_VOLUME_S && is_for_api { EXTENDED_S } else { asked_s }
 }
 
 pub fn validate_lifetime(source: &Value, path: &str, errors: &mut FieldErrors) {
@@ -68,4 +76,15 @@ pub(crate) fn keep_volume(pod: &mut Value, old: &Value) {
             .any(|earlier| earlier["name"] == container["name"] && has_mount(Container::of(earlier)))
     };
     volume_of(old).inspect(|volume| mount_everywhere(pod, volume, had_it));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_token_is_extended() {
+        let cases = [(3_607, true), (3_607, false), (3_600, true)];
+        assert_eq!(cases.map(|(asked, is_for_api)| lifetime_in_pod_s(asked, is_for_api)), [EXTENDED_S, 3_607, 3_600]);
+    }
 }

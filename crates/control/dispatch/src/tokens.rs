@@ -57,7 +57,7 @@ impl Issuer<'_> {
                 view.get(&account_of(pod))?,
                 Some(record),
                 &audience,
-                Some((self.now, lifetime_s(source))),
+                Some((self.now, token::lifetime_in_pod_s(lifetime_s(source), audience.is_empty()))),
             );
             let signed = self.authenticator.sign(view, &claims).ok()?;
             Some(json!({"kind": token::ASSIGNED_KIND, "metadata": {"name": name}, "token": signed}).to_string().into())
