@@ -1,7 +1,7 @@
 //! Fields, annotations, labels and Secret types to which Kubernetes gives a meaning and Balsa does not. A write that
 //! sets one is accepted with a warning. `kinds::pod_warnings` has those of pods.
 
-use crate::registry::{ENDPOINT_SLICE, ENDPOINTS, LEASE, NAMESPACE, NODE, SECRET, SERVICE, SERVICE_ACCOUNT};
+use crate::registry::{ENDPOINT_SLICE, ENDPOINTS, LEASE, NAMESPACE, NODE, SECRET, SERVICE};
 use crate::views::Object;
 use crate::{KindId, Value, ValueExt};
 
@@ -22,11 +22,6 @@ const NO_PROVIDER: &str = "it is for another load balancer implementation";
 const NO_PLUGIN: &str = "the admission plugin that reads it is not supported";
 
 const IGNORED: &[(KindId, Setting, &str)] = &[
-    (
-        SERVICE_ACCOUNT,
-        Annotation("kubernetes.io/enforce-mountable-secrets"),
-        "pods can use every Secret of the namespace",
-    ),
     (SECRET, Equal("type", "\"bootstrap.kubernetes.io/token\""), "use `balsa token` to join machines"),
     (NAMESPACE, Annotation("scheduler.alpha.kubernetes.io/"), NO_PLUGIN),
     (NODE, Annotation("alpha.kubernetes.io/provided-node-ip"), "set `address` in the worker's configuration"),

@@ -6,6 +6,7 @@ pub(crate) mod label_keys;
 pub(crate) mod move_requests;
 pub(crate) mod pod_security;
 pub mod quota;
+pub(crate) mod restrictions;
 pub(crate) mod tolerations;
 
 use authz::{Attributes, Identity, Verdict};

@@ -213,3 +213,23 @@ fn an_annotation_cannot_make_a_controller_do_what_its_writer_may_not() {
         annotate(grant(&[&plain[..], &[needed]].concat())).unwrap();
     }
 }
+
+#[test]
+fn an_account_that_enforces_its_secrets_limits_its_pods() {
+    let mut cluster = Cluster::new();
+    let metadata = json!({"name": "app", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}});
+    cluster.object(&request(
+        Verb::Create,
+        "serviceaccounts",
+        "",
+        json!({"metadata": metadata, "secrets": [{"name": "own"}]}),
+    ));
+    let mut create = |secret: &str| {
+        let container = json!({"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]});
+        let pod =
+            json!({"metadata": {"name": secret}, "spec": {"serviceAccountName": "app", "containers": [container]}});
+        cluster.run(&request(Verb::Create, "pods", "", pod)).map(drop).map_err(|status| status.message)
+    };
+    assert_eq!(create("own"), Ok(()));
+    assert!(create("other").unwrap_err().ends_with(r#"add the Secret "other" to its secrets"#));
+}

@@ -155,10 +155,10 @@ fn warn(volume: &Value) -> Vec<String> {
     if PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Recycle {
         warnings.push("spec.persistentVolumeReclaimPolicy: Recycle is deprecated, and is treated as Retain".into());
     }
-    if !PersistentVolume::of(volume).spec().mount_options().is_empty()
+    if PersistentVolume::of(volume).spec().mount_options().iter().any(|option| option != "ro")
         && ["spec.local", "spec.hostPath"].iter().any(|source| !volume.at(source).is_null())
     {
-        warnings.push("spec.mountOptions: has no effect on local and hostPath volumes".into());
+        warnings.push("spec.mountOptions: only `ro` has an effect on local and hostPath volumes".into());
     }
     warnings
 }

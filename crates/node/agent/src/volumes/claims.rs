@@ -83,6 +83,12 @@ pub(crate) fn is_any_pending(sources: &Sources) -> bool {
 pub(crate) fn is_read_only(sources: &Sources, volume: Volume) -> bool {
     let is_restricted = |(claim, stored): (&Value, &Value)| {
         texts(claim, "spec.accessModes") == ["ReadOnlyMany"]
+            || PersistentVolume::of(stored)
+                .spec()
+                .mount_options()
+                .iter()
+                .flat_map(|list| list.split(','))
+                .any(|option| option == "ro")
             || PersistentVolume::of(stored).spec().nfs().read_only()
             || PersistentVolume::of(stored).spec().csi().read_only()
     };

@@ -133,7 +133,10 @@ impl<'a> Attempt<'a> {
         }
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-            ["*", kind.plural].contains(&resource) && ["*", self.subresource_in(served)].contains(&subresource)
+            // In Kubernetes, these pages are below `nodes/proxy`.
+            let is_page = kind.id == registry::NODE && ["metrics", "stats"].contains(&self.subresource_in(served));
+            ["*", kind.plural].contains(&resource)
+                && (["*", self.subresource_in(served)].contains(&subresource) || is_page && subresource == "proxy")
         };
         lists(rule.operations(), self.operation.name())
             && lists(rule.api_groups(), served.group)

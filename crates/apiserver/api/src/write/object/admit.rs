@@ -14,6 +14,7 @@ pub(super) fn run(write: &mut Write) -> Result<(), Status> {
         admission::check_new_pod(&write.new, view)?;
     }
     admission::check_cluster_settings(kind, &write.new, view)?;
+    admission::restrictions::check(kind, &write.new, write.old_object(), view)?;
     admission::check_limit_ranges(kind, &write.new, write.old_object(), view)?;
     if write.writer == Writer::Client {
         check_client(write)?;
