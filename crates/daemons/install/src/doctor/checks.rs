@@ -342,13 +342,7 @@ fn swap(swaps: &str, release: &str, pods_may_swap: bool) -> Option<Finding> {
     swaps.lines().nth(1)?;
     let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).take(2).collect();
     Some(if version < vec![6, 4] {
-        let message = "the host has swap, and a kernel before 6.4 can write Secret volumes to it";
-        Finding::new(
-            Level::Warning,
-            "swap",
-            message,
-            "Encrypt the swap space, run `swapoff -a`, or upgrade the kernel.",
-        )
+        Finding::ok("swap", "Secret volumes do not use it; before Linux 6.4, an emptyDir in memory can")
     } else if pods_may_swap {
         Finding::ok("swap", "pods can use it; volumes in memory do not")
     } else {
@@ -419,7 +413,7 @@ mod tests {
     fn swap_is_a_warning_where_secrets_can_reach_it() {
         let level = |swaps, release| swap(swaps, release, false).map(|finding| finding.level);
         assert_eq!(level("Filename\n", "6.1.0-9-amd64"), None);
-        assert_eq!(level("Filename\n/swap file\n", "6.1.0-9-amd64"), Some(Level::Warning));
+        assert_eq!(level("Filename\n/swap file\n", "6.1.0-9-amd64"), Some(Level::Ok));
         assert_eq!(level("Filename\n/swap file\n", "6.12.4"), Some(Level::Ok));
     }
 

@@ -213,15 +213,16 @@ pub(crate) fn is_mounted(path: &Path) -> io::Result<bool> {
     Ok(path.symlink_metadata()?.dev() != above.metadata()?.dev())
 }
 
-/// Mounts memory at `path`, which appears with these rights at once.
-fn mount_memory(path: &Path, options: &str, flags: nix::mount::MsFlags) -> io::Result<()> {
+/// Mounts memory at `path`, which appears with these rights at once. `otherwise` is the file system to use if a tmpfs
+/// can be swapped out.
+fn mount_memory(path: &Path, options: &str, flags: nix::mount::MsFlags, otherwise: &str) -> io::Result<()> {
     if is_mounted(path)? {
         return Ok(());
     }
-    let mount = |options: &str| nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options));
-    match mount(&format!("{options},noswap")) {
-        // The option needs Linux 6.4 and the initial user namespace. `balsa doctor` reports a host with swap.
-        Err(nix::errno::Errno::EINVAL) => mount(options),
+    let mount = |ty: &str, options: &str| nix::mount::mount(Some(ty), path, Some(ty), flags, Some(options));
+    match mount("tmpfs", &format!("{options},noswap")) {
+        // The option needs Linux 6.4 and the initial user namespace.
+        Err(nix::errno::Errno::EINVAL) => mount(otherwise, options),
         mounted => mounted,
     }
     .map_err(io::Error::from)
@@ -254,7 +255,7 @@ fn empty_dir(pod: &Value, spec: &Value, path: &Path, place: &Place) -> io::Resul
         Some(group) => format!("size={size},mode={:o},gid={group}", 0o1777 | GROUP_WRITES),
         None => format!("size={size},mode=1777"),
     };
-    mount_memory(path, &options, nix::mount::MsFlags::empty())
+    mount_memory(path, &options, nix::mount::MsFlags::empty(), "tmpfs")
 }
 
 /// Makes a volume out of objects. What may hold secrets touches no disk.
@@ -274,7 +275,8 @@ fn made(
         use nix::mount::MsFlags;
         budget.spend(name, &files)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        mount_memory(path, "mode=755", flags).map_err(failed)?;
+        // A ramfs is never swapped out. It has no size limit, but only the worker writes to this one.
+        mount_memory(path, "mode=755", flags, "ramfs").map_err(failed)?;
     }
     if group.is_some_and(|group| path.metadata().is_ok_and(|meta| meta.gid() != group)) {
         give_to_readers(path, group).map_err(failed)?;
