@@ -312,6 +312,11 @@ fn print_starts(first: &Draft, worker: Option<&Draft>) {
     }
     let configs =
         Vec::from_iter(std::iter::once(first).chain(worker).filter_map(|draft| Config::load(&draft.path).ok()));
+    let has_worker = configs.iter().any(|config| matches!(config, Config::Worker(_)));
+    if has_worker && crate::doctor::checks::lacks_kernel_feature("br_netfilter") {
+        println!("\nThis kernel lacks the module br_netfilter, so a pod with a NetworkPolicy will not start here.");
+        println!("  Install the modules of the running kernel.");
+    }
     if let Some(blocked) = crate::doctor::firewall::blocked_at_first(&configs) {
         println!("\nThe firewall of this host drops {}.\n  {}", blocked.connections, blocked.remedy);
     }

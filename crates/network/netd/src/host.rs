@@ -93,7 +93,7 @@ pub async fn filter_bridges() -> bool {
     if read_setting(settings[0]).is_empty()
         && let Err(error) = run("modprobe", &["br_netfilter"], "").await
     {
-        tracing::warn!(%error, "the kernel module br_netfilter is not loaded: NetworkPolicies are not fully enforced");
+        tracing::warn!(%error, "the kernel module br_netfilter is not loaded: pods with a NetworkPolicy do not start");
     }
     settings.iter().all(|setting| write_setting(setting, "1").is_ok())
 }

@@ -65,6 +65,13 @@ fn put<K: Ord, V: DeserializeOwned + PartialEq>(
 }
 
 impl Cluster {
+    /// Whether a NetworkPolicy selects a pod with these labels.
+    pub fn is_isolated(&self, namespace: &str, labels: &objects::selector::Labels) -> bool {
+        let own = self.policies.range((namespace.into(), "".into())..).take_while(|(name, _)| name.0 == namespace);
+        own.map(|(_, policy)| objects::selector::Selector::from_object(&policy.pod_selector))
+            .any(|selector| selector.is_none_or(|selector| selector.matches(labels)))
+    }
+
     /// The key of the settings. All other keys are `KIND/NAME` or `KIND/NAMESPACE/NAME`.
     pub const SETTINGS: &str = "settings";
 

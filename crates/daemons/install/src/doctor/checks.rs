@@ -366,10 +366,18 @@ fn cgroups() -> Finding {
     }
 }
 
-fn kernel() -> Finding {
+/// The list of the kernel's modules. It is empty if the host has none.
+fn modules() -> String {
     let modules = Path::new("/lib/modules").join(read("/proc/sys/kernel/osrelease").trim());
-    let available = read(modules.join("modules.dep")) + &read(modules.join("modules.builtin"));
-    let is_known = |name: &str| match name {
+    read(modules.join("modules.dep")) + &read(modules.join("modules.builtin"))
+}
+
+pub(crate) fn lacks_kernel_feature(name: &str) -> bool {
+    !is_known(name, &modules())
+}
+
+fn is_known(name: &str, available: &str) -> bool {
+    match name {
         _ if Path::new("/sys/module").join(name).exists() || available.contains(&format!("/{name}.ko")) => true,
         "overlay" => read("/proc/filesystems").contains("overlay"),
         "br_netfilter" | "bridge" => Path::new("/proc/sys/net/bridge").exists(),
@@ -378,10 +386,14 @@ fn kernel() -> Finding {
         "sch_ingress" => read("/proc/kallsyms").contains(" ingress_init"),
         "cls_bpf" => read("/proc/kallsyms").contains(" cls_bpf_"),
         _ => false,
-    };
+    }
+}
+
+fn kernel() -> Finding {
+    let available = modules();
     let needed =
         ["overlay", "bridge", "br_netfilter", "veth", "vxlan", "nf_tables", "nf_conntrack", "sch_ingress", "cls_bpf"];
-    match needed.into_iter().filter(|name| !is_known(name)).collect::<Vec<_>>()[..] {
+    match needed.into_iter().filter(|name| !is_known(name, &available)).collect::<Vec<_>>()[..] {
         [] => Finding::ok("kernel", needed.join(", ")),
         ref missing => Finding::new(
             // Without a list of modules, a feature may still be built in.

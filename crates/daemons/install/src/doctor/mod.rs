@@ -1,6 +1,6 @@
 //! `balsa doctor`: checks a host, and gives a remedy for each problem. It changes no setting.
 
-mod checks;
+pub(crate) mod checks;
 pub(crate) mod firewall;
 mod network;
 mod volumes;

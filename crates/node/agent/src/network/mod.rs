@@ -180,7 +180,16 @@ impl State {
 
     /// Waits until the rules cover the current local pods, if a policy may apply to a pod of this namespace. A container
     /// must not start before its pod is isolated.
-    pub(crate) async fn isolate(&self, namespace: &str) -> Result<(), String> {
+    pub(crate) async fn isolate(&self, pod: &Value) -> Result<(), String> {
+        let namespace = objects::views::Pod::of(pod).namespace();
+        if self.options.network.as_ref().is_some_and(|network| !network.bridge_is_filtered)
+            && !objects::views::Pod::of(pod).spec().host_network()
+            && self.feed.lock().cluster.is_isolated(namespace, &labels(pod))
+        {
+            return Err("a NetworkPolicy selects this pod, and this node cannot enforce it; load the kernel module \
+                        br_netfilter, and restart the worker"
+                .into());
+        }
         if self.options.network.is_some() && self.feed.lock().is_unknown {
             return Err("the NetworkPolicies are not known until a master is reachable".into());
         }

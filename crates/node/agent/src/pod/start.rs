@@ -69,7 +69,7 @@ impl Task<'_> {
     /// An ephemeral container can need a feature that its pod did not. No container runs before its NetworkPolicies apply.
     async fn check_node(&self) -> Result<(), String> {
         self.check_features(self.handler().unwrap_or(""))?;
-        self.shared.network.isolate(Pod::of(&self.assignment.pod).namespace()).await
+        self.shared.network.isolate(&self.assignment.pod).await
     }
 
     /// Also expands the variables in the container's subpaths.
