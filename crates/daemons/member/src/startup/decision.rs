@@ -26,6 +26,7 @@ pub(super) struct Facts {
     pub(super) record: Recorded,
     /// An earlier path of a worker's data, under which pods or a worker are still running.
     pub(super) in_use_at: Option<PathBuf>,
+    pub(super) machine: Option<String>,
     pub(super) is_clock_plausible: bool,
     /// The configured address, if the host does not have it.
     pub(super) missing_address: Option<String>,
@@ -76,6 +77,11 @@ pub enum Rejection {
          they would run twice. Restart the host, or move the data back and stop the pods first"
     )]
     Moved { dir: PathBuf, from: PathBuf },
+    #[error(
+        "this worker last ran on another machine, so this host may be a clone, and would run the same pods twice. If \
+         it is a clone, empty {dir}. If it replaces that machine, delete {record}"
+    )]
+    OtherMachine { dir: PathBuf, record: PathBuf },
     #[error("the clock is before the year 2020, so no certificate is valid. Set it, and enable time synchronization")]
     Clock,
     #[error(
@@ -142,6 +148,11 @@ fn check_history(facts: &Facts) -> Result<Found, Rejection> {
         let (found, expected) = (identity.cluster_id.clone(), record.cluster_id.clone());
         return Err(Rejection::OtherCluster { dir, found, expected, record: record_path });
     }
+    let is_other_machine =
+        facts.machine.as_ref().zip(record.machine.as_ref()).is_some_and(|(now, before)| now != before);
+    if facts.role == Role::Worker && is_other_machine {
+        return Err(Rejection::OtherMachine { dir, record: record_path });
+    }
     let is_same_member = (identity.node_id, identity.epoch) == (record.node_id, record.epoch);
     if !is_same_member || facts.last_start.as_ref().is_none_or(|last| last.n_starts >= record.n_starts) {
         return Ok(Found::Current);
@@ -186,6 +197,7 @@ mod tests {
             node_id,
             epoch: 1,
             n_starts: 7,
+            machine: Some("a".into()),
         };
         Facts {
             role,
@@ -200,6 +212,7 @@ mod tests {
             record_path: "/etc/m.yaml.last-start".into(),
             record: Recorded::Start { record, is_mounted: true },
             in_use_at: None,
+            machine: Some("a".into()),
             is_clock_plausible: true,
             missing_address: None,
             dir,
@@ -264,6 +277,9 @@ mod tests {
         ),
         ("holding other data", &[empty, |f| f.foreign = vec!["photos".into()]], "OtherData", "OtherData"),
         ("another address, or a clone", &[|f| f.missing_address = Some("10.0.0.1".into())], "Address", "Current"),
+        ("a clone", &[|f| f.machine = Some("b".into())], "Current", "OtherMachine"),
+        ("a clone that was emptied", &[empty, |f| f.machine = Some("b".into())], "Nothing", "Nothing"),
+        ("firmware without an ID", &[|f| f.machine = None], "Current", "Current"),
         ("the clock at 1970", &[|f| f.is_clock_plausible = false], "Clock", "Current"),
     ];
 

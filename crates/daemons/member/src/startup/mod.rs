@@ -143,6 +143,7 @@ impl Site {
             record_path: self.record_path.clone(),
             record,
             in_use_at: self.earlier_paths(&resolved).into_iter().find(is_in_use),
+            machine: record::machine(),
             is_clock_plausible: agent::fitness::is_plausible(cli_support::now()),
             missing_address: agent::fitness::lacks_address(&self.address).then(|| self.address.clone()),
             resolved,
@@ -206,6 +207,7 @@ impl Site {
             cluster_id: identity.cluster_id.clone(),
             node_id: identity.node_id,
             epoch: identity.epoch,
+            machine: record::machine(),
             // A full disk must not look like an older copy.
             n_starts: self.last_start().map_or(0, |last| last.n_starts),
         };
