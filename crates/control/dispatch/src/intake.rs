@@ -147,6 +147,16 @@ fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
     }
 }
 
+fn set_host_ports(node: &mut Value, ports: &[String]) {
+    const BYTES_MAX: usize = 4_096;
+    let (annotations, list) = (Node::edit(node).metadata().annotations().members_mut(), ports.join(","));
+    if (1..=BYTES_MAX).contains(&list.len()) {
+        annotations.insert(objects::kinds::node::HOST_PORTS.into(), list.into());
+    } else {
+        annotations.remove(objects::kinds::node::HOST_PORTS);
+    }
+}
+
 /// A cloud controller manager keeps these addresses, and drops the host's others.
 fn set_provided_addresses(node: &mut Value, addresses: &[std::net::IpAddr]) {
     if objects::kinds::node::has_capability(node, objects::kinds::node::CAPABILITY_CLOUD) {
@@ -256,6 +266,7 @@ pub(crate) async fn node_status(
         }
         merge_node_status(&mut node, &status);
         edge_config::ports::set(&mut node, &report.proxy_ports);
+        set_host_ports(&mut node, &report.host_ports);
         if report.settled_epoch > Summary::of(record).settled_epoch {
             let (key, epoch) = (objects::settling::SETTLED_EPOCH, report.settled_epoch.to_string());
             node.object("metadata.annotations").insert(key.into(), epoch.into());

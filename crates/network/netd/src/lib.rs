@@ -174,6 +174,16 @@ impl Daemon {
         &self.open_ports
     }
 
+    /// The ports of the proxy's sockets. In `open_ports`, 80 and 443 stand for the configured ones.
+    pub fn proxy_sockets(&self) -> Vec<u16> {
+        let actual = |port: &u16| match port {
+            80 => self.options.ingress.http_port,
+            443 => self.options.ingress.https_port,
+            other => *other,
+        };
+        self.open_ports.iter().map(actual).collect()
+    }
+
     /// The MTU of pods, by the last plan.
     pub fn mtu(&self) -> u32 {
         self.host.mtu

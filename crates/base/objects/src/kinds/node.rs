@@ -19,6 +19,8 @@ pub fn feature_level_of(kubelet_version: &str) -> Option<u32> {
 
 /// The annotation that lists a node's addresses with their prefix lengths, separated by commas.
 pub const LINKS: &str = "balsa.dev/links";
+/// The ports on which programs of the host listen, such as `22/TCP,53/UDP`.
+pub const HOST_PORTS: &str = "balsa.dev/host-ports";
 /// The reason of a `DiskPressure` condition that does not keep pods away, because the worker stops the writers itself.
 pub const CLAIMS_FILL_DISK: &str = "VolumesFillDisk";
 /// The annotation that lists what a node's worker can do, separated by commas.

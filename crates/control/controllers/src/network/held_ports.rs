@@ -1,9 +1,11 @@
 //! Which LoadBalancer Service has each port of the nodes' addresses, in a cluster without an address pool.
 //!
 //! A condition lists the ports that a Service has been given. It keeps them while it has no address, for example during a
-//! restart of the only node. A Service that asks for a port later never takes it from its holder or from the ingress proxy.
+//! restart of the only node. A Service that asks for a port later never takes it from its holder, from the ingress proxy,
+//! or from a program of a host.
 
 use super::exposure::{self, INGRESS_PORTS};
+use objects::kinds::node::HOST_PORTS;
 use objects::kinds::service::{pool_addresses, remove_condition};
 use objects::views::Service;
 use objects::{Key, Record, Timestamp, Value, json};
@@ -77,6 +79,19 @@ pub(crate) fn receiver(view: &View, protocol: &str, number: i64) -> Option<Key> 
     if holder.is_waiting { None } else { Some(holder.key) }
 }
 
+/// A node on which a program of the host listens on this port.
+fn listener<'a>(view: &'a View, port: &str) -> Option<&'a str> {
+    let listens = |node: &&std::sync::Arc<Record>| {
+        node.annotation(HOST_PORTS).is_some_and(|list| list.split(',').any(|one| one == port))
+    };
+    view.list(objects::registry::NODE, "", None).find(listens).map(|node| node.key.name.as_str())
+}
+
+pub(super) fn changes_listeners(event: &state::Event) -> bool {
+    event.old.as_ref().and_then(|node| node.annotation(HOST_PORTS))
+        != event.new.as_ref().and_then(|node| node.annotation(HOST_PORTS))
+}
+
 pub(super) fn decide(record: &Record, service: Service, view: &View) -> Decision {
     let (holders, earlier) = (holders(view), of(service));
     let (mut held, mut free, mut conflict) = (Ports::new(), Ports::new(), None);
@@ -104,6 +119,7 @@ pub(super) fn decide(record: &Record, service: Service, view: &View) -> Decision
                 held.insert(port);
                 continue;
             }
+            None if let Some(node) = listener(view, &port) => format!("a program on node {node}"),
             None => {
                 free.insert(port);
                 continue;

@@ -24,7 +24,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::SERVICE),
     watches: &[
         (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),
-        (registry::NODE, |event, view| all_if(changes_suspicion(event), view)),
+        (registry::NODE, |event, view| all_if(changes_suspicion(event) || held_ports::changes_listeners(event), view)),
         (registry::NODE, super::ingress_address::if_proxy_changed),
         (registry::CONFIG_MAP, |event, view| all_if(event.key == network::key(), view)),
         (registry::INGRESS, |event, view| all_if(event.old.is_none() || event.new.is_none(), view)),

@@ -412,3 +412,22 @@ fn the_address_of_a_suspected_node_moves_to_the_reporter_and_nothing_is_evicted(
     assert_eq!(suspect(&mut cluster, "n1", None), "n4");
     assert!(cluster.later(3_000).view().get(&pod).is_some_and(|pod| pod.header.ready && pod.header.deletion.is_none()));
 }
+
+#[test]
+fn a_load_balancer_does_not_take_the_port_of_a_program_of_a_host() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("a");
+    let annotate = |ports: &str| json!({"metadata": {"annotations": {objects::kinds::node::HOST_PORTS: ports}}});
+    cluster.patch(&node, annotate("25/TCP,2222/TCP"));
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 2222}]});
+    cluster.create(registry::SERVICE, json!({"metadata": {"name": "git", "namespace": "default"}, "spec": spec}));
+    let holds = |cluster: &mut Cluster| {
+        cluster
+            .field(&Key::new(registry::SERVICE, "default", "git"), "status.conditions")
+            .to_string()
+            .contains("2222/TCP")
+    };
+    assert!(!holds(cluster.settle()) && cluster.reasons().contains("SyncLoadBalancerFailed"));
+    assert!(holds(cluster.patch(&node, annotate("25/TCP"))));
+    assert!(holds(cluster.patch(&node, annotate("2222/TCP"))), "a later program does not take the site down");
+}

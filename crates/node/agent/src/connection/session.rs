@@ -239,6 +239,7 @@ async fn hold(
     let mut fitness = shared.node.fitness.subscribe();
     let mut pressure = shared.node.pressure.subscribe();
     let mut proxy_ports = shared.network.proxy_ports.subscribe();
+    let mut host_ports = shared.network.host_ports.subscribe();
     let mut blocked_dns = shared.network.blocked_dns.subscribe();
     let mut settled = shared.connection.settled_epoch.subscribe();
     // An earlier session can have ended before its report was stored.
@@ -319,6 +320,9 @@ async fn hold(
             _ = blocked_dns.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
+            _ = host_ports.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
             _ = proxy_ports.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
@@ -363,6 +367,7 @@ fn node_status(shared: &Shared) -> from_worker::Message {
         settled_epoch,
         proxy_ports: node::proxy_ports(&shared.node),
         tunnel: shared.network.tunnel_report(),
+        host_ports: shared.network.host_ports.borrow().clone(),
     })
 }
 

@@ -60,6 +60,8 @@ pub(crate) struct State {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
+    /// See `listeners::read`.
+    pub(crate) host_ports: watch::Sender<Vec<String>>,
     /// The host's links at the last inspection.
     pub(crate) links: watch::Sender<Option<Vec<String>>>,
     /// The address of the newest session.
@@ -81,6 +83,7 @@ impl State {
             blocked_dns: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
+            host_ports: watch::Sender::default(),
             links: watch::Sender::default(),
             session: watch::Sender::default(),
             findings: watch::Sender::default(),
@@ -231,6 +234,15 @@ fn report_blocked_dns(state: &State, blocked: Option<&netd::input::Blocked>) {
     state.blocked_dns.send_replace(message);
 }
 
+async fn read_host(state: &State, daemon: &Daemon) {
+    state.links.send_replace(Some(crate::node::addresses::links(&state.options)));
+    let own = Vec::from_iter(state.options.node.addresses().iter().filter_map(|address| address.parse().ok()));
+    let of_proxy = daemon.proxy_sockets();
+    if let Some(ports) = crate::tasks::off_thread(move || crate::node::listeners::read(&own, &of_proxy)).await {
+        state.host_ports.send_if_modified(|known| std::mem::replace(known, ports.clone()) != ports);
+    }
+}
+
 /// Runs as long as the worker does.
 pub(crate) async fn keep(state: &State) {
     let Some((options, tunnel)) = state.options.network.clone().zip(state.tunnel.clone()) else {
@@ -254,7 +266,6 @@ pub(crate) async fn keep(state: &State) {
         }
         let mut is_inspecting = Instant::now() >= inspect_at;
         if is_inspecting {
-            state.links.send_replace(Some(crate::node::addresses::links(&state.options)));
             daemon.inspect().await;
             report_blocked_dns(state, daemon.blocked_dns());
             problems.forget_solved();
@@ -288,6 +299,9 @@ pub(crate) async fn keep(state: &State) {
         }
         if std::mem::replace(&mut mtu, daemon.mtu()) != mtu {
             (mtu_changed, is_inspecting) = (Instant::now(), true);
+        }
+        if is_inspecting {
+            read_host(state, &daemon).await;
         }
         if is_inspecting
             && mtu_changed.elapsed() < MTU_SETTLES

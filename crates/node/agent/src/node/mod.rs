@@ -6,6 +6,7 @@ pub(crate) mod devices;
 pub mod fitness;
 mod full_disk;
 pub(crate) mod health;
+pub(crate) mod listeners;
 pub(crate) mod protection;
 pub(crate) mod shutdown;
 
