@@ -17,6 +17,7 @@ mod wakes;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::namespace::{ACCOUNT as NAMESPACE_ACCOUNT, EMPTIED, servers_to_empty};
 pub use cluster::silence::Silence;
 pub use events::event;
 pub use transaction::{rejection_event, transaction};

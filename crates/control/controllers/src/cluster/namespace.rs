@@ -5,8 +5,11 @@
 
 use crate::{Action, Context, Definition, Plan};
 use api::Stop;
-use objects::{Key, Timestamp, Value, ValueExt, json, registry};
+use objects::views::APIService;
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use state::View;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "namespace",
@@ -32,9 +35,29 @@ const BURST_MAX: usize = 500;
 /// on being able to read and finalize a namespace that they have just deleted.
 const LINGER_MS: i64 = 2_000;
 /// The service account of this controller in Kubernetes. Policies and webhooks exempt it by that name.
-const ACCOUNT: &str = "namespace-controller";
+pub const ACCOUNT: &str = "namespace-controller";
 /// A deletion that a policy has denied is tried again this often.
 const DENIED_RETRY_MS: i64 = 5_000;
+
+/// The leader sets this annotation to the namespace's UID once the servers of APIServices have deleted its objects.
+pub const EMPTIED: &str = "balsa.dev/aggregated-apis-emptied";
+
+/// The APIServices that may still have objects of a deleted namespace.
+///
+/// A server that is in that namespace, or whose Service is gone, would never respond. Metrics are not stored.
+pub fn servers_to_empty<'a>(namespace: &Record, view: &'a View) -> Vec<&'a Arc<Record>> {
+    if namespace.header.deletion.is_none() || namespace.annotation(EMPTIED) == Some(&namespace.header.uid) {
+        return Vec::new();
+    }
+    let may_have_objects = |record: &&Arc<Record>| {
+        let spec = record.view::<APIService>().spec();
+        let service = Key::new(registry::SERVICE, spec.service().namespace(), spec.service().name());
+        service.namespace != namespace.key.name
+            && view.get(&service).is_some()
+            && !spec.group().ends_with("metrics.k8s.io")
+    };
+    view.list(registry::API_SERVICE, "", None).filter(may_have_objects).collect()
+}
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
@@ -81,6 +104,13 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if let left_ms @ 1..=LINGER_MS = deleted.plus_ms(LINGER_MS).since_ms(context.now) {
         plan.wake_after(left_ms);
         return plan;
+    }
+    if let Some(server) = servers_to_empty(record, context.view).first() {
+        let name = &server.key.name;
+        denial.get_or_insert(format!(
+            "the APIService {name} has not deleted its objects; repair its server, or delete it"
+        ));
+        more = true;
     }
     if denial.is_some() {
         plan.wake_after(DENIED_RETRY_MS);

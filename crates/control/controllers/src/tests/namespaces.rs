@@ -144,3 +144,22 @@ fn a_policy_protects_objects_from_the_deletion_of_their_namespace_and_of_their_o
     cluster.later(10_000);
     assert!(cluster.get(&shop).is_none() && cluster.get(&owned).is_none());
 }
+
+#[test]
+fn a_namespace_waits_until_the_aggregated_apis_have_deleted_its_objects() {
+    let mut cluster = Cluster::new();
+    cluster.create(
+        registry::SERVICE,
+        json!({"metadata": {"name": "api", "namespace": "default"}, "spec": {"ports": [{"port": 443}]}}),
+    );
+    let spec = json!({"group": "a.test", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
+        "insecureSkipTLSVerify": true, "service": {"namespace": "default", "name": "api"}});
+    cluster.create(registry::API_SERVICE, json!({"metadata": {"name": "v1.a.test"}, "spec": spec}));
+    cluster.create(registry::NAMESPACE, json!({"metadata": {"name": "shop"}}));
+    let shop = Key::new(registry::NAMESPACE, "", "shop");
+    cluster.settle().delete(&shop, "");
+    assert!(cluster.later(10_000).field(&shop, "status.conditions").to_string().contains("the APIService v1.a.test"));
+    let uid = cluster.field(&shop, "metadata.uid");
+    cluster.patch(&shop, json!({"metadata": {"annotations": {crate::EMPTIED: uid}}}));
+    assert!(cluster.settle().get(&shop).is_none());
+}

@@ -49,10 +49,10 @@ fn credentials_due(front: &Front, view: &View, since: Option<Revision>) -> Vec<O
 }
 
 /// Whether the write was applied. It is not if `leader` has lost the leadership, or if the object has changed.
-async fn write(front: &Front, leader: LeaderId, op: Op) -> bool {
+pub(super) async fn write(front: &Front, leader: LeaderId, op: Op) -> bool {
     let outcome = front.store.propose_as(leader, Txn { ops: vec![op], ..Txn::default() }).await;
     let outcome =
-        outcome.inspect_err(|error| tracing::warn!(%error, "failed to store a credential or an APIService's status"));
+        outcome.inspect_err(|error| tracing::warn!(%error, "failed to store the result of the leader's upkeep"));
     matches!(outcome, Ok(Outcome::Applied(_)))
 }
 

@@ -2,6 +2,7 @@
 //! write is fenced by the leader ID.
 
 mod adapters;
+mod aggregated;
 mod extensions;
 mod polling;
 mod queries;
@@ -14,9 +15,11 @@ use stdx::contain::{self, Unit};
 /// The pause before a task that panicked starts again.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// Starts the tasks that write: credentials, ACME orders and the availability of APIServices.
+/// Starts the tasks that write: credentials, ACME orders, and the work for APIServices.
 pub(crate) fn start(front: &Front, hub: &Arc<dispatch::Hub>) {
     extensions::start(front, hub);
+    let front = front.clone();
+    supervise(move || aggregated::keep(front.clone()));
 }
 
 /// Starts the tasks that read metrics for autoscalers.
