@@ -13,9 +13,30 @@ use std::time::{Duration, Instant};
 /// A run takes about a quarter of a second of one processor; this one hangs.
 const RUN_MAX: Duration = Duration::from_secs(120);
 
+/// What the seeds of a batch play.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scenario {
+    pub twin: Option<Twin>,
+    /// See `Options::is_ordinary`.
+    pub is_ordinary: bool,
+}
+
+impl From<Option<Twin>> for Scenario {
+    fn from(twin: Option<Twin>) -> Scenario {
+        Scenario { twin, is_ordinary: twin.is_some_and(Twin::is_ordinary) }
+    }
+}
+
+impl Scenario {
+    pub fn without_fault(self) -> Scenario {
+        Scenario { twin: None, ..self }
+    }
+}
+
 /// What a batch came to.
 #[derive(Debug, Default)]
 pub struct Batch {
+    pub is_ordinary: bool,
     pub n_played: usize,
     /// Each with what it printed.
     pub failed: Vec<(u64, String)>,
@@ -32,15 +53,16 @@ impl fmt::Display for Batch {
         for (seed, output) in &self.failed {
             let output: String =
                 output.lines().filter(|line| !line.starts_with(PASSED)).map(|l| format!("{l}\n")).collect();
-            writeln!(f, "seed {seed} failed; replay it with: cargo run --release -p sim -- {seed} --trace\n{output}")?;
+            let flag = if self.is_ordinary { " --events" } else { "" };
+            writeln!(
+                f,
+                "seed {seed} failed; replay it with: cargo run --release -p sim -- {seed}{flag} --trace\n{output}"
+            )?;
         }
-        let n_points = crate::points::all().len();
-        writeln!(
-            f,
-            "power was lost at {} of {n_points} failpoints, {} were passed",
-            self.fired.len(),
-            self.passed.len()
-        )?;
+        if !self.is_ordinary {
+            let (n_fired, n_points, n_passed) = (self.fired.len(), crate::points::all().len(), self.passed.len());
+            writeln!(f, "power was lost at {n_fired} of {n_points} failpoints, {n_passed} were passed")?;
+        }
         write!(f, "{} seeds, {} failed, in {:.1} s", self.n_played, self.failed.len(), self.took.as_secs_f64())
     }
 }
@@ -50,12 +72,17 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// Plays the seeds with `program`, the simulator's own, on every processor; `watched` tells of the
 /// progress on standard error.
-pub fn batch(program: &Path, seeds: impl IntoIterator<Item = u64>, twin: Option<Twin>, watched: bool) -> Batch {
-    let started = Instant::now();
+pub fn batch(
+    program: &Path,
+    seeds: impl IntoIterator<Item = u64>,
+    scenario: impl Into<Scenario>,
+    watched: bool,
+) -> Batch {
+    let (started, scenario) = (Instant::now(), scenario.into());
     let waiting: Mutex<Vec<u64>> = Mutex::new(seeds.into_iter().collect());
     waiting.lock().reverse();
     let n_seeds = waiting.lock().len();
-    let done: Mutex<Batch> = Mutex::default();
+    let done: Mutex<Batch> = Mutex::new(Batch { is_ordinary: scenario.is_ordinary, ..Batch::default() });
     let told: Mutex<Instant> = Mutex::new(started);
     let n_at_once = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -63,7 +90,7 @@ pub fn batch(program: &Path, seeds: impl IntoIterator<Item = u64>, twin: Option<
             scope.spawn(|| {
                 loop {
                     let Some(seed) = waiting.lock().pop() else { return };
-                    let (output, passed) = play(program, seed, twin);
+                    let (output, passed) = play(program, seed, scenario);
                     let mut done = done.lock();
                     done.n_played += 1;
                     done.count(&output);
@@ -140,9 +167,9 @@ impl Batch {
 }
 
 /// Plays one seed; what it printed, and whether it passed.
-fn play(program: &Path, seed: u64, twin: Option<Twin>) -> (String, bool) {
+fn play(program: &Path, seed: u64, Scenario { twin, is_ordinary }: Scenario) -> (String, bool) {
     let mut command = Command::new(program);
-    command.arg(seed.to_string());
+    command.arg(seed.to_string()).args(is_ordinary.then_some("--events"));
     if let Some(twin) = twin {
         command.args(["--twin", twin.name()]);
     }

@@ -34,7 +34,7 @@ pub fn catch(program: &Path, twin: Twin, seeds: Range<u64>) -> Option<Caught> {
         first = few.end;
         for (seed, output) in batch(program, few, Some(twin), false).failed {
             let Some(said) = noticed(&output, twin) else { continue };
-            if batch(program, [seed], None, false).failed.is_empty() {
+            if batch(program, [seed], crate::Scenario::from(Some(twin)).without_fault(), false).failed.is_empty() {
                 return Some(Caught { twin, seed, said: said.into() });
             }
         }

@@ -7,6 +7,7 @@ use crate::chronicle::{Plan, Told};
 use crate::cluster::Cluster;
 use crate::points::{Edge, Subject};
 use async_trait::async_trait;
+use objects::node_failure::NODE_NOT_READY;
 use objects::{Value, ValueExt, record, registry};
 use state::{Op, Outcome, Txn, View};
 use std::sync::Weak;
@@ -129,9 +130,35 @@ impl Desk {
                     deployment.set("status.observedGeneration", 0);
                     *object = record::encode(&deployment);
                 }
+                Op::Create { key, object }
+                    if key.kind == registry::POD
+                        && let Some(seconds) = toleration_s(twin) =>
+                {
+                    let mut pod = parsed(object);
+                    let all = pod["spec"]["tolerations"].as_array_mut().into_iter().flatten();
+                    all.for_each(|toleration| toleration["tolerationSeconds"] = seconds.into());
+                    *object = record::encode(&pod);
+                }
+                Op::Update { key, object, .. } if twin == Twin::Withdrawing && key.kind == registry::POD => {
+                    *object = String::from_utf8_lossy(object).replace(NODE_NOT_READY, "Unready").into();
+                }
+                Op::Update { key, assumed, object } if twin == Twin::Forcing && key.kind == registry::POD => {
+                    if objects::views::Pod::of(&parsed(object)).metadata().deletion_timestamp().is_some() {
+                        *op = Op::Delete { key: key.clone(), assumed: *assumed };
+                    }
+                }
                 Op::Create { .. } | Op::Update { .. } | Op::Delete { .. } => {}
             }
         }
+    }
+}
+
+/// How long a planted fault makes every pod tolerate a silent node.
+fn toleration_s(twin: Twin) -> Option<i64> {
+    match twin {
+        Twin::Evicting => Some(20),
+        Twin::Lingering => Some(301),
+        _ => None,
     }
 }
 

@@ -35,6 +35,7 @@ mod neighbours;
 mod network;
 mod office;
 mod onlookers;
+mod ordinary;
 pub mod points;
 #[cfg(test)]
 mod rounds;
@@ -51,7 +52,7 @@ mod workers;
 mod workloads;
 mod world;
 
-pub use batch::{Batch, FIRED, PASSED, WRONG, batch, invariant, noticed};
+pub use batch::{Batch, FIRED, PASSED, Scenario, WRONG, batch, invariant, noticed};
 pub use catch::{Caught, catch};
 pub use points::Point;
 pub use twin::Twin;
@@ -69,6 +70,8 @@ const NAMESPACE: &str = "raw";
 pub struct Options {
     pub seed: u64,
     pub twin: Option<Twin>,
+    /// Play a sequence of `ordinary` events, in place of the mix of faults.
+    pub is_ordinary: bool,
     /// Print the trace.
     pub printed: bool,
 }
@@ -102,7 +105,12 @@ pub fn play(options: Options) -> Report {
     // Hash maps draw their keys thread by thread: those the caller has made, as for a log, would shift the seed's.
     let played = std::thread::Builder::new().name("seed".into()).stack_size(STACK).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime of one thread needs nothing that could be missing").block_on(world::play(options))
+        let runtime = runtime.expect("a runtime of one thread needs nothing that could be missing");
+        if options.is_ordinary {
+            runtime.block_on(ordinary::play(options))
+        } else {
+            runtime.block_on(world::play(options))
+        }
     });
     let played = played.expect("the operating system can start a thread");
     let mut report = played.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

@@ -4,7 +4,7 @@ mod entropy;
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use sim::{Batch, FIRED, Options, PASSED, Point, Twin, WRONG};
+use sim::{Batch, FIRED, Options, PASSED, Point, Scenario, Twin, WRONG};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -44,6 +44,9 @@ struct Arguments {
     /// Plant the named fault (see --twins).
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Twin::ALL.map(Twin::name)), hide_possible_values = true)]
     twin: Option<String>,
+    /// Play ordinary events on applications with default settings, in place of the mix of faults.
+    #[arg(long, conflicts_with = "catch")]
+    events: bool,
     /// Print the event trace of a single seed.
     #[arg(long)]
     trace: bool,
@@ -125,10 +128,12 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         std::process::exit(2);
     });
+    let twin = arguments.twin();
+    let is_ordinary = arguments.events || twin.is_some_and(Twin::is_ordinary);
     as_code(match which {
-        Which::All(seeds) if arguments.catch => catch_all(seeds, arguments.twin()),
-        Which::All(seeds) => batch(seeds, arguments.twin(), arguments.twice),
-        Which::One(seed) => one(Options { seed, twin: arguments.twin(), printed: arguments.trace }),
+        Which::All(seeds) if arguments.catch => catch_all(seeds, twin),
+        Which::All(seeds) => batch(seeds, Scenario { twin, is_ordinary }, arguments.twice),
+        Which::One(seed) => one(Options { seed, twin, is_ordinary, printed: arguments.trace }),
     })
 }
 
@@ -140,10 +145,10 @@ fn program() -> PathBuf {
     std::env::current_exe().expect("a running program has a path")
 }
 
-fn batch(seeds: Range<u64>, twin: Option<Twin>, twice: bool) -> bool {
-    let batch: Batch = sim::batch(&program(), seeds.clone(), twin, true);
+fn batch(seeds: Range<u64>, scenario: Scenario, twice: bool) -> bool {
+    let batch: Batch = sim::batch(&program(), seeds.clone(), scenario, true);
     println!("{batch}");
-    let differing = if twice { batch.differing(&sim::batch(&program(), seeds, twin, true)) } else { Vec::new() };
+    let differing = if twice { batch.differing(&sim::batch(&program(), seeds, scenario, true)) } else { Vec::new() };
     if twice {
         println!("{} seeds produced a different trace on the second run: {differing:?}", differing.len());
     }

@@ -73,10 +73,20 @@ pub enum Twin {
     Unguarded,
     /// A volume leaves its node as soon as no pod there needs it, without waiting for the worker.
     Seizing,
+    /// Every pod is evicted from a silent node after 20 s.
+    Evicting,
+    /// A stateless replica waits for its node as long as any other pod.
+    Lingering,
+    /// A pod of a silent node is no endpoint, even as the last resort.
+    Withdrawing,
+    /// After a boot, a worker starts the pods of a StatefulSet without asking a master.
+    Resuming,
+    /// An evicted pod is removed without waiting for its worker.
+    Forcing,
 }
 
 impl Twin {
-    pub const ALL: [Twin; 35] = [
+    pub const ALL: [Twin; 40] = [
         Twin::LyingDisk,
         Twin::Amnesia,
         Twin::Garbling,
@@ -112,7 +122,17 @@ impl Twin {
         Twin::Impatient,
         Twin::Unguarded,
         Twin::Seizing,
+        Twin::Evicting,
+        Twin::Lingering,
+        Twin::Withdrawing,
+        Twin::Resuming,
+        Twin::Forcing,
     ];
+
+    /// Whether the generator of ordinary events has to find it.
+    pub fn is_ordinary(self) -> bool {
+        matches!(self, Twin::Evicting | Twin::Lingering | Twin::Withdrawing | Twin::Resuming | Twin::Forcing)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -151,6 +171,11 @@ impl Twin {
             Twin::Impatient => "impatient",
             Twin::Unguarded => "unguarded",
             Twin::Seizing => "seizing",
+            Twin::Evicting => "evicting",
+            Twin::Lingering => "lingering",
+            Twin::Withdrawing => "withdrawing",
+            Twin::Resuming => "resuming",
+            Twin::Forcing => "forcing",
         }
     }
 
@@ -168,6 +193,11 @@ impl Twin {
             Twin::Forgetful => 3,
             Twin::Undead | Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
             Twin::ForgettingWatch => 2,
+            Twin::Evicting => 11,
+            Twin::Lingering => 9,
+            Twin::Withdrawing => 1,
+            Twin::Resuming => 1,
+            Twin::Forcing => 1,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling
@@ -228,7 +258,10 @@ impl Twin {
             Twin::BareWatch => &["watch-previous"],
             Twin::MistakenWatch => &["watch-created"],
             Twin::Restless => &["settled"],
-            Twin::Impatient | Twin::Unguarded => &["at-most-one"],
+            Twin::Impatient | Twin::Unguarded | Twin::Resuming | Twin::Forcing => &["at-most-one"],
+            Twin::Evicting => &["kept"],
+            Twin::Lingering => &["replaced"],
+            Twin::Withdrawing => &["served"],
             Twin::Seizing => &["published-once"],
         }
     }
@@ -245,9 +278,10 @@ impl Twin {
             Twin::LeakyWatch | Twin::BareWatch | Twin::MistakenWatch | Twin::ForgettingWatch => "front, api",
             Twin::Crowding | Twin::Rebinding | Twin::Careless | Twin::Unsociable => "scheduler",
             Twin::Doubling | Twin::Restless | Twin::Impatient | Twin::Seizing => "controllers",
+            Twin::Evicting | Twin::Lingering | Twin::Withdrawing | Twin::Forcing => "controllers",
             Twin::Unclaimed => "api",
             Twin::Forgotten | Twin::Namesake | Twin::Silent => "dispatch",
-            Twin::Undead | Twin::Blind | Twin::Masking | Twin::Unguarded => "podlife, agent",
+            Twin::Undead | Twin::Blind | Twin::Masking | Twin::Unguarded | Twin::Resuming => "podlife, agent",
         }
     }
 }

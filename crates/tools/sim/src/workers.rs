@@ -157,6 +157,12 @@ impl Workers {
         was_up
     }
 
+    /// The same long after the worker's last write.
+    pub(crate) fn reboot_with_synced_disk(&self, worker: usize) {
+        self.reboot(worker);
+        self.workers[worker].lock().lost_power = false;
+    }
+
     pub(crate) fn exit_one(&self, worker: usize, rng: &mut Rng) -> Option<String> {
         let machine = self.workers[worker].lock().machine.clone();
         machine.exit_one(rng, self.now(worker))
@@ -561,6 +567,13 @@ impl Wire {
         {
             assignments.removed.clear();
             assignments.complete = false;
+        }
+        if self.cluster.twin == Some(Twin::Resuming)
+            && let Ok(pb::ToWorker { message: Some(to_worker::Message::Assignments(assignments)) }) = &mut message
+        {
+            for assignment in &mut assignments.changed {
+                assignment.pod = String::from_utf8_lossy(&assignment.pod).replace("StatefulSet", "DaemonSet").into();
+            }
         }
         message
     }

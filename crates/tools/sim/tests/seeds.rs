@@ -1,12 +1,15 @@
 //! The seeds that every change is held against: fixed ones, fresh ones, and those with a planted fault.
 
-use sim::{Batch, Twin, catch, noticed, points};
+use sim::{Batch, Scenario, Twin, catch, noticed, points};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 
 /// The seeds of the gate, whose simulator is not optimized.
 const GATE_SEEDS: [u64; 4] = [1, 2, 3, 4];
+const ORDINARY: Scenario = Scenario { twin: None, is_ordinary: true };
+/// Sequences of short ordinary events, one of each kind.
+const GATE_SEQUENCES: [u64; 2] = [1, 2];
 /// Of one test run; some 20 s of two processors, and so long again for the other tests.
 const N_FIXED: u64 = 60;
 const N_FRESH: u64 = 100;
@@ -27,8 +30,8 @@ fn program() -> PathBuf {
     std::env::var_os("BALSA_SIM").map_or_else(|| env!("CARGO_BIN_EXE_sim").into(), PathBuf::from)
 }
 
-fn batch(seeds: impl IntoIterator<Item = u64>, twin: Option<Twin>) -> Batch {
-    sim::batch(&program(), seeds, twin, false)
+fn batch(seeds: impl IntoIterator<Item = u64>, scenario: impl Into<Scenario>) -> Batch {
+    sim::batch(&program(), seeds, scenario, false)
 }
 
 /// Tells on standard error, past the test harness, which keeps what a test that passes prints to itself.
@@ -41,6 +44,20 @@ fn a_few_fixed_seeds_pass() {
     let batch = batch(GATE_SEEDS, None);
     assert!(batch.failed.is_empty(), "{batch}");
     assert_eq!(batch.traces.len(), GATE_SEEDS.len(), "{batch}");
+}
+
+#[test]
+fn a_few_sequences_of_ordinary_events_pass() {
+    let batch = batch(GATE_SEQUENCES, ORDINARY);
+    assert!(batch.failed.is_empty() && batch.traces.len() == GATE_SEQUENCES.len(), "{batch}");
+}
+
+#[test]
+fn the_fixed_seeds_of_ordinary_events_pass() {
+    let first = if is_soak() { testkit::seed() } else { 1 };
+    let batch = batch(first..first + N_FRESH, ORDINARY);
+    say(&batch);
+    assert!(batch.failed.is_empty(), "{batch}");
 }
 
 #[test]
@@ -103,11 +120,12 @@ fn statuses_reach_masters_after_their_workers_have_gone_elsewhere() {
 
 #[test]
 fn planted_faults_are_noticed() {
-    let mut seeds = Twin::ALL.map(Twin::seed).to_vec();
-    seeds.sort_unstable();
-    seeds.dedup();
-    let healthy = batch(seeds, None);
-    assert!(healthy.failed.is_empty(), "these pass without a planted fault: {healthy}");
+    for is_ordinary in [false, true] {
+        let twins = Twin::ALL.into_iter().filter(|twin| twin.is_ordinary() == is_ordinary);
+        let healthy =
+            batch(std::collections::BTreeSet::from_iter(twins.map(Twin::seed)), Scenario { twin: None, is_ordinary });
+        assert!(healthy.failed.is_empty(), "these pass without a planted fault: {healthy}");
+    }
     // A batch of one seed uses one core, so the planted faults are distributed over threads.
     let n_threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Two pods of one StatefulSet ordinal never run at the same time, on any two machines or on one.
+//! Two pods of one StatefulSet ordinal, or two writers of one volume, never run at the same time, on any two machines or on one.
 //!
 //! Source: kubernetes.io/docs/tasks/run-application/force-delete-stateful-set-pod.
 
@@ -6,6 +6,8 @@ use runtime::{ContainerState, SandboxInfo};
 
 /// Starts the name of every pod of a StatefulSet.
 pub(crate) const PREFIX: &str = "set-";
+/// Starts the name of every pod of a `Recreate` Deployment whose volume is shared.
+pub(crate) const WRITER: &str = "writer";
 
 /// (node, pod UID) of each pod with this name that has a running container.
 pub(crate) fn holders<'a>(
@@ -22,6 +24,10 @@ pub(crate) fn holders<'a>(
 
 /// Why a container of this pod must not start now.
 pub(crate) fn objection(nodes: &[(String, Vec<SandboxInfo>)], name: &str, uid: &str) -> Option<String> {
-    let (node, _) = holders(nodes, name).find(|(_, other)| name.starts_with(PREFIX) && *other != uid)?;
-    Some(format!("{name} was started while an earlier pod of that name ran on {node}"))
+    let is_rival = |other: &&str| {
+        (name.starts_with(PREFIX) && *other == name) || (name.starts_with(WRITER) && other.starts_with(WRITER))
+    };
+    let names = nodes.iter().flat_map(|(_, sandboxes)| sandboxes).map(|sandbox| sandbox.name.as_str());
+    let (node, _) = names.filter(is_rival).flat_map(|rival| holders(nodes, rival)).find(|(_, other)| *other != uid)?;
+    Some(format!("{name} was started while an earlier pod in its place ran on {node}"))
 }
