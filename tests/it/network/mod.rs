@@ -13,6 +13,7 @@ mod crashes;
 mod dns;
 mod dns_wire;
 mod encrypted;
+mod events;
 mod fixture;
 mod gateway;
 mod hosts;

@@ -62,6 +62,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "network::crashed_hosts"),
     ("tests", "network::disruptions"),
     ("tests", "network::encrypted"),
+    ("tests", "network::events::a_sample"),
     ("tests", "network::layouts::a_sample"),
     ("tests", "network::recoveries"),
     ("tests", "network::single_stack"),
