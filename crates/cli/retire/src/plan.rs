@@ -222,7 +222,7 @@ impl Plan {
         lines.extend(self.blockers.iter().map(|line| format!("  BLOCKER  {line}")));
         if self.is_lost {
             lines.push(
-                "Keep the host switched off. If it starts and reaches no master, it runs its old pods on its old data."
+                "Keep the host switched off. If it starts and reaches no master, the pods on its local volumes run on their old data."
                     .into(),
             );
         }

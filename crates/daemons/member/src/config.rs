@@ -51,7 +51,7 @@ pub struct MasterConfig {
     #[serde(default)]
     pub alt_names: Vec<String>,
     /// Comma-separated CIDRs from which pods get their addresses. Each node is assigned a subnet. Read by `balsa init`.
-    /// Default: `10.224.0.0/11`, which holds 8,192 nodes.
+    /// Default: `10.224.0.0/11`, which holds 8,192 nodes. `init` writes another range if that one would hide a network.
     #[serde(default = "default_pod_network")]
     pub pod_network: String,
     /// Comma-separated CIDRs for cluster IPs, one for each IP family. Read by `balsa init`. Default: `10.96.0.0/16`,
@@ -66,7 +66,7 @@ pub struct MasterConfig {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub load_balancer_pool: String,
     /// `wireguard` encrypts the traffic between nodes, and lets workers run behind NAT. Read by `balsa init`. Default:
-    /// `off`.
+    /// `off`. `init` writes `wireguard` on a public address.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub network_encryption: String,
     /// Directory with manifests, which this master applies when it starts and when a file changes. Default: `manifests` in
@@ -260,8 +260,8 @@ pub struct WorkerConfig {
     pub metrics_port: Option<u16>,
     /// API addresses of the masters, each as `HOST:PORT`. One reachable master is enough. Required.
     pub masters: Vec<String>,
-    /// The worker join token, as printed by `balsa token`. Needed only while the worker has no valid certificate.
-    /// Default: none.
+    /// The worker join token, as printed by `balsa token`. Needed only while the worker lacks its key or its
+    /// certificate. Default: none.
     #[serde(default)]
     pub token: Option<String>,
     /// Container runtime: `containerd`, `process` or `auto`. For root, `auto` selects containerd, which must be

@@ -191,8 +191,10 @@ fn disk_pressure(worker: &WorkerConfig) -> Option<Finding> {
     let found = nix::sys::statvfs::statvfs(existing(&worker.data_dir)).ok()?;
     let bytes = |blocks: u64| (blocks * found.fragment_size()) as i64;
     let threshold = worker.eviction.protection().ok()?.disk.of(bytes(found.blocks()));
-    let message =
-        format!("less than {} of the disk is free, so the worker will evict its pods", worker.eviction.disk_available);
+    let message = format!(
+        "less than {} of the disk is free, so the worker evicts the pods that fill it",
+        worker.eviction.disk_available
+    );
     (bytes(found.blocks_available()) < threshold)
         .then(|| Finding::new(Level::Warning, "disk", message, "Free some space, or lower eviction.diskAvailable."))
 }
