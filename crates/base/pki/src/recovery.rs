@@ -133,6 +133,9 @@ impl Claimant {
 }
 
 #[cfg(test)]
+mod years;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::Authority;
@@ -140,7 +143,7 @@ mod tests {
     use objects::Timestamp;
     use std::time::SystemTime;
 
-    fn new_ca() -> Ca {
+    pub(super) fn new_ca() -> Ca {
         crate::tls::install_provider();
         let Credential { certificate, key } = Authority::generate("c").unwrap().credential;
         Ca { certificate, key }
