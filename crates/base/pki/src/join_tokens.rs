@@ -37,11 +37,14 @@ fn fresh(trust: &Trust, role: Role) -> Result<String, Error> {
 }
 
 /// The token that a host keeps in its configuration, for its first start and to replace a lost certificate. It does not
-/// expire, and is not stored. It is valid only for this name, until the name is revoked or the CA is rotated.
+/// expire, and is not stored. It is valid only for this name, until the name is revoked, the operator rotates the
+/// role's token, or the CA is rotated.
 pub fn of_host(trust: &Trust, role: Role, name: &str) -> Result<String, Error> {
     let generation = trust.extras.revoked.get(&crate::common_name(role, name)).copied().unwrap_or(0);
     let key = hmac::Key::new(hmac::HMAC_SHA256, trust.signer.key.as_bytes());
-    let tag = hmac::sign(&key, format!("Balsa host token\n{}\n{generation}\n{name}", role.name()).as_bytes());
+    let n_rotations = trust.extras.token_rotations.get(role.name()).copied().unwrap_or(0);
+    let tag =
+        hmac::sign(&key, format!("Balsa host token\n{}\n{n_rotations}\n{generation}\n{name}", role.name()).as_bytes());
     Ok(Token { role, secret: hex::encode(tag), ca_digest: crate::tls::ca_digest(&trust.signer.certificate)? }.text())
 }
 
@@ -95,6 +98,11 @@ pub fn rotate(trust: &mut Trust, role: Role, ttl_ms: Option<i64>, now: Timestamp
         trust.extras.lifetimes.insert(role.name().into(), Lifetime { expires: now.plus_ms(ttl_ms), ttl_ms });
     }
     Ok(())
+}
+
+/// Ends the host tokens of a role, because whoever had its default token can have obtained some.
+pub fn end_host_tokens(trust: &mut Trust, role: Role) {
+    *trust.extras.token_rotations.entry(role.name().into()).or_default() += 1;
 }
 
 /// Replaces the default tokens that have expired.
@@ -173,5 +181,13 @@ mod tests {
         assert_eq!(bound(&trust, &own.replace(".worker.", ".master."), "w", 0), Err(Rejection::Unknown));
         revoke_worker(&mut trust, "w", Timestamp(1)).unwrap();
         assert_eq!(bound(&trust, &own, "w", 0), Err(Rejection::Unknown));
+    }
+
+    #[test]
+    fn the_operator_can_end_all_host_tokens_of_a_role() {
+        let mut trust = trust();
+        let [master, worker] = [Role::Master, Role::Worker].map(|role| of_host(&trust, role, "h").unwrap());
+        end_host_tokens(&mut trust, Role::Master);
+        assert_eq!([&master, &worker].map(|token| bound(&trust, token, "h", 0)), [Err(Rejection::Unknown), Ok(false)]);
     }
 }

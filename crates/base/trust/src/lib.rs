@@ -86,6 +86,9 @@ pub struct Extras {
     pub tokens: Vec<JoinToken>,
     /// By role. A default token without an entry does not expire.
     pub lifetimes: BTreeMap<String, Lifetime>,
+    /// By role: how often the operator has rotated its token.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub token_rotations: BTreeMap<String, u64>,
     /// One for each rotation, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub successions: Vec<Succession>,

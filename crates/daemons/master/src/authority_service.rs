@@ -83,13 +83,13 @@ impl ClusterService {
         Ok(certificate)
     }
 
-    fn role_of_token(
+    fn grant_of_token(
         &self,
         trust: &Trust,
         request: &pb::IssueRequest,
         node: Option<&Value>,
         peer: Option<IpAddr>,
-    ) -> Result<Role, Status> {
+    ) -> Result<join_tokens::Grant, Status> {
         let token = Token::parse(&request.token).map_err(|error| api_grpc::invalid("token", "", &error.to_string()))?;
         let grant = join_tokens::check(trust, &token, &request.name, self.front.now());
         let grant = grant.map_err(|rejection| Status::permission_denied(rejection.to_string()))?;
@@ -97,7 +97,7 @@ impl ClusterService {
             let is_encrypted = objects::encryption::Settings::of(&self.front.store.view()).is_on;
             may_take_name(existing, &request.name, peer, is_encrypted)?;
         }
-        Ok(grant.role)
+        Ok(grant)
     }
 }
 
@@ -157,10 +157,16 @@ impl CertificateAuthority for ClusterService {
         }
         let node = self.front.store.view().get(&Key::new(registry::NODE, "", &request.name)).map(|node| node.value());
         let (peer, full_term) = (extensions.get::<Peer>().map(|peer| peer.0), SystemTime::now() + pki::VALIDITY);
+        let mut gets_host_token = false;
         let (role, not_after) = match (request.token.as_str(), request.role.as_str()) {
             ("", "") => renewed(caller, presented, &request.name)?,
             ("", role) => (for_user(caller, role)?, full_term),
-            (_, "") => (self.role_of_token(&trust, &request, node.as_ref(), peer)?, full_term),
+            (_, "") => {
+                let grant = self.grant_of_token(&trust, &request, node.as_ref(), peer)?;
+                // A host token could not take the name of an existing node.
+                gets_host_token = !(grant.is_bound && node.is_some());
+                (grant.role, full_term)
+            }
             (_, role) => {
                 let why = "must be empty when a token is specified, because the token determines the role";
                 return Err(api_grpc::invalid("role", role, why));
@@ -172,7 +178,7 @@ impl CertificateAuthority for ClusterService {
         let certificate = self.sign(&trust, role, &request.name, &request.csr, not_after)?;
         let mut host_token = String::new();
         // Masters of feature level 6 do not accept one.
-        if !request.token.is_empty() && self.front.store.view().state().feature_level() >= 7 {
+        if gets_host_token && self.front.store.view().state().feature_level() >= 7 {
             host_token = join_tokens::of_host(&trust, role, &request.name)
                 .map_err(|error| Status::internal(error.to_string()))?;
         }

@@ -144,6 +144,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Rotate { role, ttl, at, output } => {
             let members = role.map_or(vec![Member::Master, Member::Worker], |one| vec![one]);
             super::update(&at.access()?, |trust| {
+                members.iter().for_each(|member| join_tokens::end_host_tokens(trust, member.role()));
                 Ok(members.iter().try_for_each(|member| join_tokens::rotate(trust, member.role(), ttl, now))?)
             })?;
             print(&at, output)?;
