@@ -22,7 +22,9 @@ pub(crate) struct Cache {
 
 /// CRI reports every pull failure with one code, so the registry's status is found only in containerd's text.
 fn is_denial(error: &str) -> bool {
-    ["401 Unauthorized", "403 Forbidden", "authoriz", "access denied"].iter().any(|sign| error.contains(sign))
+    ["401 Unauthorized", "403 Forbidden", "authorization failed", "access denied", "no basic auth credentials"]
+        .iter()
+        .any(|sign| error.contains(sign))
 }
 
 fn has_come_from_a_registry(image: &runtime::StoredImage) -> bool {
@@ -119,5 +121,17 @@ impl Cache {
         };
         let is_imported = images.iter().any(|one| one.names.contains(&name) && !has_come_from_a_registry(one));
         is_imported || (!is_denial(error) && (is_restart || name.contains('@')))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_of_the_registry_is_no_denial() {
+        assert!(is_denial("pull access denied, repository does not exist or may require authorization"));
+        assert!(!is_denial("failed to authorize: failed to fetch anonymous token: dial tcp: connection refused"));
+        assert!(!is_denial(r#"failed to resolve reference "shop/authorization:1": dial tcp: i/o timeout"#));
     }
 }
