@@ -21,6 +21,8 @@ pub struct Footprint {
     pub claims: i64,
     /// The part of `claims` beyond their requests.
     pub claims_excess: i64,
+    /// The bytes that its processes have ever written. It tells the writer of a claim from the readers.
+    pub written: i64,
     pub priority: i64,
 }
 
@@ -60,15 +62,14 @@ impl Shortage {
         self.available < self.threshold / 4
     }
 
-    /// Whether there would be no shortage if the claims kept to their requests.
-    pub fn is_caused_by_claims(self, pods: &Footprints) -> bool {
-        pods.values().map(|pod| pod.claims_excess).fold(0, i64::saturating_add) >= self.threshold - self.available
+    /// Whether the node's local volumes, which hold `stored`, are the larger part of the problem.
+    pub fn is_caused_by_claims(self, stored: i64, pods: &Footprints) -> bool {
+        stored >= (self.threshold - self.available).max(pods.values().map(|pod| pod.own).fold(0, i64::saturating_add))
     }
 }
 
 impl History {
-    /// Records a measurement, and returns the pod to evict. `is_explained` means that the claim of a pod that was
-    /// evicted earlier causes the shortage.
+    /// Records a measurement, and returns the pod to evict. `is_explained` means that claims cause the shortage.
     pub fn choose<'a>(
         &mut self,
         pods: &'a Footprints,
@@ -92,9 +93,9 @@ impl History {
                 let (recent, total) = (size(pod) - size(&self.older[uid]), size(pod) - size(&self.first[uid]));
                 // A slow writer counts once it has taken half of the room that was left.
                 (recent >= shortage.significant() || total >= shortage.available.max(shortage.significant()))
-                    .then_some((recent, total, uid))
+                    .then_some(((pod.written - self.older[uid].written) / shortage.significant(), recent, total, uid))
             });
-            let (_, _, uid) = growing.max()?;
+            let (.., uid) = growing.max()?;
             let (now, first) = (&pods[uid], &self.first[uid]);
             Some(if now.claims - first.claims > now.own - first.own {
                 Victim::FillsClaim(uid)
@@ -105,7 +106,11 @@ impl History {
         // A pod that keeps to its requests is stopped only as the last resort.
         let victim = grower(|pod| pod.own_excess + pod.claims_excess)
             .or_else(|| grower(|pod| pod.own + pod.claims).filter(|_| shortage.is_severe()));
-        if victim.is_some() || is_first || is_explained || shortage.is_caused_by_claims(pods) {
+        if victim.is_some() {
+            // The other pods of its claims have seemed to grow too.
+            *self = History::default();
+        }
+        if victim.is_some() || is_first || is_explained {
             return victim;
         }
         let large = candidates().filter(|(_, pod)| pod.own >= shortage.significant());
@@ -128,7 +133,7 @@ mod tests {
             own_excess: own * MIB,
             claims: claims * MIB,
             claims_excess: (claims - 400).max(0) * MIB,
-            priority: 0,
+            ..Footprint::default()
         };
         sizes.iter().map(|(name, own, claims)| (name.to_string(), footprint(*own, *claims))).collect()
     }
@@ -141,11 +146,11 @@ mod tests {
     fn a_growing_claim_stops_its_writer_and_no_other_pod() {
         let mut history = History::default();
         let at = |uploads| pods(&[("site", 300, 0), ("db", 1, 350), ("uploads", 0, uploads)]);
-        assert_eq!(history.choose(&at(5_000), short(990), false, 0), None);
-        assert_eq!(history.choose(&at(5_020), short(970), false, 1_000), None);
-        assert_eq!(history.choose(&at(5_080), short(910), false, 4_000), Some(Victim::FillsClaim("uploads")));
+        assert_eq!(history.choose(&at(5_000), short(990), true, 0), None);
+        assert_eq!(history.choose(&at(5_020), short(970), true, 1_000), None);
+        assert_eq!(history.choose(&at(5_080), short(910), true, 4_000), Some(Victim::FillsClaim("uploads")));
         let rest = pods(&[("site", 300, 0), ("db", 1, 399)]);
-        assert_eq!(history.choose(&rest, short(860), true, 5_000), None);
+        assert_eq!([5_000, 6_000].map(|ms| history.choose(&rest, short(860), true, ms)), [None, None]);
     }
 
     #[test]
@@ -153,7 +158,7 @@ mod tests {
         let mut history = History::default();
         let mut is_stopped = |minute: &i64| {
             history
-                .choose(&pods(&[("uploads", 0, 5_000 + minute)]), short(999 - minute), false, minute * 60_000)
+                .choose(&pods(&[("uploads", 0, 5_000 + minute)]), short(999 - minute), true, minute * 60_000)
                 .is_some()
         };
         assert_eq!((0..999).find(&mut is_stopped), Some(500));
@@ -174,5 +179,18 @@ mod tests {
         assert_eq!(history.choose(&all, short(900), false, 0), None);
         assert_eq!(history.choose(&all, short(900), false, 1_000), Some(Victim::Other("cache")));
         assert_eq!(history.choose(&small, short(900), false, 2_000), None);
+    }
+
+    #[test]
+    fn a_pod_that_only_reads_the_claim_is_spared() {
+        let mut history = History::default();
+        let at = |claim: i64, logs| {
+            let mut all = pods(&[("site", logs, claim), ("uploads", 0, claim)]);
+            all.get_mut("uploads").unwrap().written = claim * MIB;
+            all
+        };
+        assert_eq!(history.choose(&at(5_000, 0), short(990), true, 0), None);
+        assert_eq!(history.choose(&at(5_080, 1), short(910), true, 4_000), Some(Victim::FillsClaim("uploads")));
+        assert_eq!(history.choose(&pods(&[("site", 1, 5_090)]), short(900), true, 5_000), None);
     }
 }

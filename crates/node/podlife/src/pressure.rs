@@ -79,6 +79,8 @@ pub struct Usage {
     pub pids: i64,
     /// For each writable claim on the node's disk: its bytes or its files, and how many it has requested.
     pub claims: Vec<(i64, i64)>,
+    /// See `Footprint::written`.
+    pub written: i64,
 }
 
 impl Usage {
@@ -89,6 +91,7 @@ impl Usage {
             own_excess: self.excess(pod, resource).max(0),
             claims: sum(|(used, _)| *used),
             claims_excess: sum(|(used, requested)| (used - requested).max(0)),
+            written: self.written,
             priority: Pod::of(pod).spec().priority().unwrap_or(0),
         }
     }

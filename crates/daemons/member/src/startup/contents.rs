@@ -23,13 +23,14 @@ const OF_SETUP: [&str; 10] = [
 ];
 
 /// What a worker or its pods hold open or create again while their directory is emptied, also with `.new`.
-const OF_RUNNING_WORKER: [&str; 15] = [
+const OF_RUNNING_WORKER: [&str; 16] = [
     "assignments",
     "containerd",
     "devices.json",
     "epoch",
     "feed",
     "image-archives.json",
+    "disk-writers.json",
     "image-grants.json",
     "ipam",
     "kubelet",

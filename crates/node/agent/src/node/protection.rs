@@ -45,7 +45,8 @@ impl State {
         logs: Arc<logs::State>,
         pressure: watch::Sender<Pressure>,
     ) -> State {
-        State { events, images, logs, pressure, options, pods, worlds, writers: Writers::default() }
+        let writers = Writers::load(&options.dir);
+        State { events, images, logs, pressure, options, pods, worlds, writers }
     }
 }
 
@@ -151,6 +152,9 @@ async fn measure(state: &State, scope: Scope, resource: Resource) -> Vec<(Value,
         };
         let on_disk = Pod::of(&pod).spec().volumes().iter().filter(is_on_disk);
         let on_disk: Vec<String> = on_disk.map(|volume| volume.name().into()).collect();
+        if !used.claims.is_empty() {
+            used.written = runtime.cgroup_of_pod(uid).map_or(0, |group| bytes_written(&group));
+        }
         if resource == Resource::Disk {
             let names: Vec<String> = used.containers.keys().cloned().collect();
             usage::measure(&logs.join(uid), &names)
@@ -166,6 +170,22 @@ async fn measure(state: &State, scope: Scope, resource: Resource) -> Vec<(Value,
         (pod, used)
     };
     crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
+}
+
+/// A process's count includes the children that it has waited for.
+fn bytes_written(group: &str) -> i64 {
+    let of_process = |pid: i32| {
+        let counts = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        counts.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse::<i64>().ok()
+    };
+    cgroup::processes(group).into_iter().filter_map(of_process).fold(0, i64::saturating_add)
+}
+
+/// What all local volumes hold, also those that no pod uses.
+async fn measure_store(state: &State, resource: Resource) -> i64 {
+    let store = disks::Store::in_data_dir(&state.options.dir).0;
+    let measure = if resource == Resource::Disk { usage::below } else { usage::files_below };
+    crate::tasks::off_thread(move || measure(&store)).await.unwrap_or(0)
 }
 
 fn measure_claims(assignment: &crate::Assignment, data: &std::path::Path, resource: Resource) -> Vec<(i64, i64)> {
@@ -245,6 +265,9 @@ async fn relieve_disk(state: &State, episode: &mut Episode, shortage: Shortage) 
         return;
     }
     let pods = measure(state, Scope::All, episode.resource).await;
+    if episode.needs_store() {
+        episode.set_store(measure_store(state, episode.resource).await);
+    }
     if let Some(pod) = episode.judge(&pods, shortage, &state.writers) {
         evict_for(state, pod, episode.resource, shortage).await;
     }
