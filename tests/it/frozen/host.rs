@@ -130,6 +130,7 @@ impl Host {
             "masters": [format!("{NETWORK}.1:6443")],
             "token": token,
             "runtime": "containerd",
+            "bootWaitSeconds": 0,
             "imageArchives": self.path("images"),
             "kubeletDir": self.path("kubelet"),
             "resolvConf": self.path("resolv.conf"),

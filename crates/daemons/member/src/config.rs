@@ -302,6 +302,9 @@ pub struct WorkerConfig {
     /// The unsafe sysctls that pods may set, as names or as prefixes with a final `*`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// How long a pod with local volumes waits for a master after a boot, before it starts without one. Default: 60.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_wait_seconds: Option<u32>,
     /// Whether pods can use the host's swap space. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_swap: bool,
@@ -772,6 +775,7 @@ impl WorkerConfig {
             pod_pids: self.pod_pids_limit.map(i64::from),
             allowed_sysctls: self.allowed_unsafe_sysctls.clone(),
             pods_may_swap: self.pod_swap,
+            boot_wait: self.boot_wait_seconds.map(|seconds| Duration::from_secs(seconds.into())),
             reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
             shutdown_seconds,
             ..agent::HostOptions::default()

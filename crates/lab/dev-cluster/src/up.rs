@@ -88,6 +88,7 @@ fn worker_config(
         max_pods: 110,
         pod_pids_limit: None,
         allowed_unsafe_sysctls: Vec::new(),
+        boot_wait_seconds: None,
         pod_swap: false,
         cloud_provider: None,
         shutdown_grace_seconds: None,

@@ -126,6 +126,8 @@ pub struct HostOptions {
     pub allowed_sysctls: Vec<String>,
     /// Pods can use the host's swap space.
     pub pods_may_swap: bool,
+    /// Replaces `podlife::boot::MASTER_WAIT_MS`.
+    pub boot_wait: Option<std::time::Duration>,
     /// A cloud controller manager initializes the Node.
     pub has_cloud_provider: bool,
     /// Process IDs that pods cannot use.

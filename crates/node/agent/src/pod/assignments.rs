@@ -37,7 +37,13 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
     let sandboxes = shared.worlds.borrow().clone();
     for assignment in assignments {
         // The assignment that a master sends has no hold.
-        take(shared, Assignment { hold: super::boot::hold(&assignment, &sandboxes), ..assignment });
+        take(
+            shared,
+            Assignment {
+                hold: super::boot::hold(&assignment, &sandboxes, shared.options.host.boot_wait),
+                ..assignment
+            },
+        );
     }
     sizes::reconsider(shared);
 }

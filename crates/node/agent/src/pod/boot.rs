@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The hold of a stored pod at the worker's start. A pod whose sandbox still runs has none.
-pub(super) fn hold(assignment: &Assignment, sandboxes: &[SandboxInfo]) -> Option<Hold> {
+pub(super) fn hold(assignment: &Assignment, sandboxes: &[SandboxInfo], wait: Option<Duration>) -> Option<Hold> {
     let pod = Pod::of(&assignment.pod);
     if sandboxes.iter().any(|sandbox| sandbox.uid == pod.uid() && sandbox.ready) {
         return None;
@@ -17,7 +17,9 @@ pub(super) fn hold(assignment: &Assignment, sandboxes: &[SandboxInfo]) -> Option
     let is_recreated = assignment.objects.iter().any(|object| Object::of(object).kind() == RECREATE_KIND);
     match boot::start(pod, Context { is_pinned: assignment.is_pinned(), is_recreated }) {
         Start::AtOnce => None,
-        Start::AfterWait => Some(Hold::Until(Instant::now() + Duration::from_millis(MASTER_WAIT_MS as u64))),
+        Start::AfterWait => {
+            Some(Hold::Until(Instant::now() + wait.unwrap_or(Duration::from_millis(MASTER_WAIT_MS as u64))))
+        }
         Start::AfterMaster => Some(Hold::UntilMaster),
     }
 }
@@ -27,9 +29,7 @@ pub(super) fn obstacle(assignment: &Assignment) -> Option<String> {
     const CAUSE: &str = "The pod's processes were lost, and it may have been replaced on another node";
     match assignment.hold? {
         Hold::Until(until) if Instant::now() >= until => None,
-        Hold::Until(_) => {
-            Some(format!("{CAUSE}. It starts when a master responds, or after {} s", MASTER_WAIT_MS / 1_000))
-        }
+        Hold::Until(_) => Some(format!("{CAUSE}. It starts when a master responds, or after bootWaitSeconds")),
         Hold::UntilMaster => Some(format!("{CAUSE}. It starts when a master responds")),
     }
 }
@@ -57,9 +57,9 @@ mod tests {
             ips: Vec::new(),
             containers: Vec::new(),
         };
-        assert_eq!(hold(&member, &[sandbox(true)]), None);
-        member.hold = hold(&member, &[sandbox(false)]);
-        bare.hold = hold(&bare, &[]);
+        assert_eq!(hold(&member, &[sandbox(true)], None), None);
+        member.hold = hold(&member, &[sandbox(false)], None);
+        bare.hold = hold(&bare, &[], None);
         tokio::time::advance(Duration::from_secs(59)).await;
         assert!(obstacle(&bare).is_some());
         tokio::time::advance(Duration::from_secs(1)).await;
