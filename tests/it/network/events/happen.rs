@@ -1,6 +1,6 @@
 //! The events of the generator. Each host has a master and a worker.
 
-use crate::network::lab::Lab;
+use crate::network::lab::{Family, Lab};
 use nix::sys::signal::{Signal, kill};
 use std::time::Duration;
 use stdx::Rng;
@@ -88,7 +88,10 @@ impl Event {
         match self.kind {
             Kind::FreezeRuntime => self.signal_runtime(lab, Signal::SIGCONT),
             Kind::Cut => dev(&["heal"]),
-            Kind::LinkDown => shell("ip link set eth0 up"),
+            Kind::LinkDown => {
+                // The kernel has removed the route with the link, and a network manager would restore it.
+                shell(&format!("ip link set eth0 up; ip route add default via {}", lab.outside_ip(Family::V4)));
+            }
             _ => {}
         }
         dev(&["up"]);
