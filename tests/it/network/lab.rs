@@ -97,6 +97,9 @@ impl Lab {
         let web = |n: u8| {
             let mut pod = self.pod(&format!("web-{n}"), n, json!({"app": "web"}));
             merge(&mut pod["spec"], json!({"hostname": format!("host-{n}"), "subdomain": "headless"}));
+            // Like the replicas of a Deployment, these pods leave a lost node within seconds.
+            let toleration = |key: &str| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3});
+            pod["spec"]["tolerations"] = json!([toleration("not-ready"), toleration("unreachable")]);
             // The port `alt` has a different number in each pod.
             pod["spec"]["containers"][0]["ports"] = json!([
                 {"name": "http", "containerPort": 8080},
