@@ -37,7 +37,13 @@ pub(super) fn an_ordinal_never_has_two_live_pods(cluster: &Cluster) {
     cluster.dev(&["pause", "worker-1"]);
     watch_until(&|| assert_ne!(node_of(&cluster.ready("fenced-0", &fenced)), "worker-1"));
     assert_eq!((n_live("plain"), n_live("fenced")), (1, 1));
-    assert_eq!(cluster.object("pod", "plain-0")["metadata"]["uid"], plain["metadata"]["uid"]);
+    let waiting = cluster.object("pod", "plain-0");
+    assert_eq!(
+        (&waiting["metadata"]["uid"], &waiting["metadata"]["deletionTimestamp"]),
+        (&plain["metadata"]["uid"], &Value::Null)
+    );
+    // The eviction would follow after 300 s. Its replacement must wait for the worker too.
+    cluster.ok(&["delete", "pod", "plain-0"]);
     cluster.dev(&["resume", "worker-1"]);
     cluster.dev(&["heal"]);
     watch_until(&|| drop(cluster.ready("plain-0", &plain)));
