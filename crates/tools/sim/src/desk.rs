@@ -156,7 +156,7 @@ impl Desk {
 /// How long a planted fault makes every pod tolerate a silent node.
 fn toleration_s(twin: Twin) -> Option<i64> {
     match twin {
-        Twin::Evicting => Some(20),
+        Twin::Evicting | Twin::Forcing => Some(20),
         Twin::Lingering => Some(301),
         _ => None,
     }

@@ -81,7 +81,7 @@ pub enum Twin {
     Withdrawing,
     /// After a boot, a worker starts the pods of a StatefulSet without asking a master.
     Resuming,
-    /// An evicted pod is removed without waiting for its worker.
+    /// A pod is evicted after 20 s, and removed without waiting for its worker.
     Forcing,
 }
 
@@ -195,9 +195,9 @@ impl Twin {
             Twin::ForgettingWatch => 2,
             Twin::Evicting => 11,
             Twin::Lingering => 9,
-            Twin::Withdrawing => 1,
+            Twin::Withdrawing => 2,
             Twin::Resuming => 1,
-            Twin::Forcing => 1,
+            Twin::Forcing => 11,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling

@@ -8,7 +8,7 @@ use std::process::Command;
 /// The seeds of the gate, whose simulator is not optimized.
 const GATE_SEEDS: [u64; 4] = [1, 2, 3, 4];
 const ORDINARY: Scenario = Scenario { twin: None, is_ordinary: true };
-/// Sequences of short ordinary events, one of each kind.
+/// Sequences of short ordinary events.
 const GATE_SEQUENCES: [u64; 2] = [1, 2];
 /// Of one test run; some 20 s of two processors, and so long again for the other tests.
 const N_FIXED: u64 = 60;
