@@ -100,7 +100,7 @@ pub fn rotate(trust: &mut Trust, role: Role, ttl_ms: Option<i64>, now: Timestamp
     Ok(())
 }
 
-/// Ends the host tokens of a role, because whoever had its default token can have obtained some.
+/// Invalidates the host tokens of a role. A leaked default token may have been used to obtain some.
 pub fn end_host_tokens(trust: &mut Trust, role: Role) {
     *trust.extras.token_rotations.entry(role.name().into()).or_default() += 1;
 }

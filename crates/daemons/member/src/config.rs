@@ -302,7 +302,7 @@ pub struct WorkerConfig {
     /// The unsafe sysctls that pods may set, as names or as prefixes with a final `*`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// How long a pod with local volumes waits for a master after a boot, before it starts without one. Default: 60.
+    /// After a boot, how long a pod that can start without a master first waits for one. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_wait_seconds: Option<u32>,
     /// Whether pods can use the host's swap space. Default: false.

@@ -15,7 +15,7 @@ pub(super) const STORE: &str = "store";
 pub(super) const VAULT: &str = "vault";
 /// Each has one pod, and must never have two.
 pub(super) const STATEFUL: [&str; 6] = ["job", "bare", "operated", "writer", STORE, VAULT];
-/// These end for good when their host loses power, or when they are evicted.
+/// No controller replaces these pods after they have failed or were evicted.
 pub(super) const MORTAL: [&str; 3] = ["job", "bare", "operated"];
 pub(super) const STATELESS: [(&str, usize); 2] = [(SITE, 2), ("single", 1)];
 
@@ -82,7 +82,7 @@ pub(super) fn create(lab: &Lab, shared: &Path) -> [u16; 2] {
     })
 }
 
-/// Creates an application again that has ended for good.
+/// Recreates an application of `MORTAL`.
 pub(super) fn revive(lab: &Lab, app: &str, shared: &Path) {
     let kind = if app == "job" { "job" } else { "pod" };
     if lab.cluster.run(&["get", kind, app]).status.success() {

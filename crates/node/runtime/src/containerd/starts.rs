@@ -1,7 +1,7 @@
 //! A connection to containerd on which the start of a container outlives the worker.
 //!
-//! containerd cancels a call whose connection closes. A cancelled start fails the container for good, and a cancelled
-//! creation can leave one that cannot start. So a second process holds a copy of this connection's socket.
+//! containerd cancels a call whose connection closes. A cancelled start fails the container permanently. A cancelled
+//! creation can leave a container that cannot start. So a second process holds a copy of this connection's socket.
 
 use super::programs::Helpers;
 use super::{SLOW, channel_with};

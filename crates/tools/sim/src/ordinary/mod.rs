@@ -167,7 +167,7 @@ pub(crate) async fn play(options: Options) -> Report {
     (0..n_masters).for_each(|master| _ = cluster.crash(master));
     (0..n_workers).for_each(|worker| _ = cluster.workers.crash(worker));
     if let Err(error) = runtime::tree::remove_if_present(&workers::folder()) {
-        cluster.problem("folder", error.to_string());
+        cluster.problem("directory", error.to_string());
     }
     let (story, wrong) =
         (format!("{n_masters} masters, {n_workers} workers: {events:?}"), cluster.problems.lock().clone());

@@ -17,7 +17,7 @@ pub(super) enum Nature {
     Stateless,
     /// Its controller brings it back.
     Stateful,
-    /// It ends for good when it is evicted.
+    /// No controller replaces its pod after an eviction.
     Mortal,
 }
 
