@@ -113,7 +113,10 @@ pub(crate) struct Isolation {
 impl Isolation {
     /// Whether the kernel has the rules that it should have.
     pub(crate) async fn is_intact(&self) -> bool {
-        for family in Family::ALL.into_iter().filter(|_| self.has_table) {
+        if !self.has_table {
+            return true;
+        }
+        for family in Family::ALL {
             let listed = run("nft", &["list", "table", &family.to_string(), TABLE], "").await;
             if !listed.is_ok_and(|rules| rules.contains("meta mark set")) {
                 return false;

@@ -103,9 +103,11 @@ impl History {
                 Victim::Other(uid)
             })
         };
+        let mut victim = grower(|pod| pod.own_excess + pod.claims_excess);
         // A pod that keeps to its requests is stopped only as the last resort.
-        let victim = grower(|pod| pod.own_excess + pod.claims_excess)
-            .or_else(|| grower(|pod| pod.own + pod.claims).filter(|_| shortage.is_severe()));
+        if victim.is_none() && shortage.is_severe() {
+            victim = grower(|pod| pod.own + pod.claims);
+        }
         if victim.is_some() {
             // The other pods of its claims have seemed to grow too.
             *self = History::default();

@@ -55,7 +55,10 @@ pub(super) fn evict(
         // A user's taints still apply.
         taints.retain(|taint| !is_health(*taint));
     }
-    for pod_record in active.into_iter().take_while(|_| !taints.is_empty()) {
+    if taints.is_empty() {
+        return;
+    }
+    for pod_record in active {
         let pod = pod_record.value();
         // A pod on a local volume could not start anywhere else, so it waits for its node. An operator has replicas
         // elsewhere, and may fail over only once the pod is deleted.

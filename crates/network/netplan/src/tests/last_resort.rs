@@ -87,11 +87,15 @@ fn an_evicted_pod_keeps_its_connections_while_it_exists_and_responds() {
 /// Probes from one second to another, while the node responds to ICMP or to TCP, and returns the last findings.
 fn probe(watch: &mut Watch, seconds: std::ops::Range<u64>, responds: &str) -> Findings {
     for now in (seconds.start * 1_000..seconds.end * 1_000).step_by(TICK_MS as usize) {
-        for address in watch.tick(now).into_iter().filter(|_| responds == "icmp") {
-            watch.receive(address, now, now);
+        for address in watch.tick(now) {
+            if responds == "icmp" {
+                watch.receive(address, now, now);
+            }
         }
-        for (node, _) in watch.due_connections().into_iter().filter(|_| responds == "tcp") {
-            watch.connected(&node);
+        for (node, _) in watch.due_connections() {
+            if responds == "tcp" {
+                watch.connected(&node);
+            }
         }
     }
     watch.findings()

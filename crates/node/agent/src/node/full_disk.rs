@@ -122,7 +122,9 @@ impl Episode {
         self.is_of_claims = is_explained || fills_claim;
         let (Victim::FillsClaim(uid) | Victim::Other(uid)) = victim?;
         let pod = pods.iter().map(|(pod, _)| Pod::of(pod)).find(|pod| pod.uid() == uid)?;
-        writers.change(|held| held.extend(revision(pod).filter(|_| fills_claim)));
+        if fills_claim {
+            writers.change(|held| held.extend(revision(pod)));
+        }
         Some(pod)
     }
 }
