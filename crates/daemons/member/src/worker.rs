@@ -475,12 +475,13 @@ async fn serve(
         session_thread: Some(session_thread),
     };
     let mut agent = tokio::spawn(agent::run(options, stop));
+    let mut cause = agent::Ended::Stopped;
     tokio::select! {
         signal = cli_support::stop_signal() => signal?,
         () = supervise(containers.daemon) => {}
         Ok(()) = &mut retired => {
-            record_rejection(&dir, agent::Ended::Retired);
-            return Ok(agent::Ended::Retired);
+            cause = agent::Ended::Retired;
+            record_rejection(&dir, cause);
         }
         ended = &mut agent => {
             let ended = ended?;
@@ -490,5 +491,5 @@ async fn serve(
     }
     stop_sender.send_replace(true);
     agent.await?;
-    Ok(agent::Ended::Stopped)
+    Ok(cause)
 }

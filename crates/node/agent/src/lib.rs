@@ -133,6 +133,7 @@ pub(crate) struct Shared {
     pub(crate) logs: Arc<logs::State>,
     images: Arc<images::State>,
     protection: node::protection::State,
+    pub(crate) pod_tasks: tasks::Group,
     /// Held from asking the runtime to publishing its answer: an answer from before an action must not
     /// overwrite one from after it, or the action would be done twice.
     /// It holds the time at which the published answer was asked for.
@@ -172,6 +173,7 @@ impl Shared {
             logs,
             images,
             protection,
+            pod_tasks: tasks::Group::default(),
             refreshing: tokio::sync::Mutex::default(),
         }
     }
@@ -332,9 +334,11 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
         drop(stop.wait_for(|stop| *stop).await);
         node::shutdown::stop_pods_if_host_stops(&shared.node, &shared.connection).await;
     };
-    tokio::select! {
+    let ended = tokio::select! {
         () = work => Ended::Stopped,
         ended = connection::session::keep(&shared, up_receiver) => ended,
         () = stopped => Ended::Stopped,
-    }
+    };
+    shared.pod_tasks.cancel().await;
+    ended
 }

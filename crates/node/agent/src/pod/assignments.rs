@@ -100,8 +100,8 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
     }
     let (sender, receiver) = watch::channel(assignment);
     pods.insert(uid.clone(), sender);
-    let shared = shared.clone();
-    tokio::spawn(async move {
+    let (tasks, shared) = (&shared.pod_tasks, shared.clone());
+    tasks.spawn(async move {
         broken::live(&shared, receiver).await;
         shared.pods.lock().remove(&uid);
         shared.pods.save(&uid);
