@@ -33,6 +33,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Messages of one worker that wait for its session.
 const UP_MAX: usize = 1024;
 
+/// How long a master without a leader keeps its sessions. The leader waits 4 s for a heartbeat. The last one can be 1.5 s
+/// old when this master is cut off, noticing that takes 0.9 s, and another master forwards the next one within 0.5 s.
+const LEADERLESS_MAX: std::time::Duration = std::time::Duration::from_millis(750);
 /// Between two tries to store a report, while there is no leader or it is overloaded.
 const RETRY: Backoff = Backoff::new(20, 1_000);
 
@@ -129,7 +132,7 @@ impl DispatchService {
                 _ = contain::future(Unit::Task, Box::pin(take_in(&front, &hub, &id, &hello, origin, incoming, &down))) => {}
                 _ = contain::future(Unit::Task, Box::pin(send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down))) => {}
                 () = down.closed() => {}
-                () = front.store.leaderless() => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
+                () = front.store.leaderless_for(LEADERLESS_MAX) => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
             }
             hub.router.lock().remove(&id);
             hub.unregister(&node, number);

@@ -58,7 +58,7 @@ pub trait Proposer: Send + Sync + 'static {
     fn leadership(&self) -> watch::Receiver<Leadership>;
 }
 
-/// How long a master without a leader keeps its watches and worker sessions: several failovers.
+/// How long a master without a leader keeps its watches: several failovers.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -140,13 +140,18 @@ impl Store {
     /// Returns once no leader has been known for `LEADERLESS_MAX`: streams end then, so that their
     /// readers move to a master that hears one.
     pub async fn leaderless(&self) {
+        self.leaderless_for(LEADERLESS_MAX).await;
+    }
+
+    /// Returns once no leader has been known for `limit`.
+    pub async fn leaderless_for(&self, limit: Duration) {
         let mut leadership = self.leadership();
         loop {
             if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
                 return;
             }
             let back = leadership.wait_for(|now| now.leader.is_some());
-            if tokio::time::timeout(LEADERLESS_MAX, back).await.is_err() {
+            if tokio::time::timeout(limit, back).await.is_err() {
                 return;
             }
         }

@@ -27,6 +27,8 @@ pub(super) enum Kind {
     Boot(usize),
     /// These masters reach no other master, and no worker.
     CutMasters(Vec<usize>),
+    /// This master reaches its workers, but no other master.
+    IsolateMaster(usize),
     FreezeMasters(Vec<usize>),
     StopMasters(Vec<usize>),
     /// Every host loses power. Either the workers or the masters return at once.
@@ -59,6 +61,7 @@ impl Event {
             0 | 1 => Kind::CutWorkers(workers),
             2 | 3 => Kind::StopWorkers(workers),
             4 => Kind::Boot(worker),
+            5 if n_masters > 1 && worker > 0 => Kind::IsolateMaster(master),
             5 => Kind::CutMasters(masters),
             6 => Kind::FreezeMasters(masters),
             7 => Kind::StopMasters(masters),
@@ -92,15 +95,8 @@ impl Event {
                 workers.reboot(*worker);
                 wait.await;
             }
-            Kind::CutMasters(cut) => {
-                let pairs = cut
-                    .iter()
-                    .flat_map(|one| all_masters.iter().flat_map(move |other| [(*one, *other), (*other, *one)]));
-                let links = Vec::from_iter(pairs.filter(|(from, to)| from != to));
-                network.cut(&links);
-                while_cut(cluster, &all_workers, cut, wait).await;
-                network.mend(&links);
-            }
+            Kind::CutMasters(cut) => while_isolated(cluster, cut, while_cut(cluster, &all_workers, cut, wait)).await,
+            Kind::IsolateMaster(master) => while_isolated(cluster, &[*master], wait).await,
             Kind::FreezeMasters(frozen) => {
                 frozen.iter().for_each(|master| network.stall(*master, Instant::now() + self.length));
                 wait.await;
@@ -140,6 +136,15 @@ async fn while_cut(cluster: &Cluster, workers: &[usize], masters: &[usize], wait
     workers.iter().for_each(|worker| cluster.network.cut_worker(*worker, masters));
     wait.await;
     workers.iter().for_each(|worker| cluster.network.mend_worker(*worker, masters));
+}
+
+async fn while_isolated(cluster: &Cluster, masters: &[usize], wait: impl Future<Output = ()>) {
+    let pairs =
+        masters.iter().flat_map(|one| (0..cluster.n_masters()).flat_map(|other| [(*one, other), (other, *one)]));
+    let links = Vec::from_iter(pairs.filter(|(from, to)| from != to));
+    cluster.network.cut(&links);
+    wait.await;
+    cluster.network.mend(&links);
 }
 
 async fn take_over(cluster: &Arc<Cluster>, length: Duration) {

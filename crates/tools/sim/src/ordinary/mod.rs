@@ -50,6 +50,11 @@ fn wrong_during(cluster: &Cluster, event: &Event, elapsed: Duration, before: &[R
         let missing = checks::incomplete(&elsewhere, view, |app| app.nature == Nature::Stateless);
         wrong.extend(missing.iter().map(|what| format!("replaced: {what}")));
     }
+    if let (Kind::IsolateMaster(_), Some(view)) = (&event.kind, &view)
+        && n_usable_nodes(view) < cluster.workers.len()
+    {
+        wrong.push("ready: a node that reaches the other masters is not ready".into());
+    }
     if matches!(event.kind, Kind::Blackout { workers_first: true }) && elapsed > STARTS_ALONE_WITHIN {
         let is_down = |app: &&str| !now.iter().any(|one| one.is_of(app));
         wrong.extend(
@@ -78,14 +83,16 @@ async fn recover(cluster: &Cluster, is_wanted: impl Fn(&App) -> bool) -> Result<
     }
 }
 
-fn unsettled(cluster: &Cluster, view: &View) -> Option<String> {
+fn n_usable_nodes(view: &View) -> usize {
     let is_usable = |node: &&Arc<objects::Record>| {
         objects::kinds::node::Summary::of(node).ready == "True"
             && node.view::<objects::views::Node>().spec().taints().is_empty()
     };
-    if cluster.leader().is_none()
-        || view.list(objects::registry::NODE, "", None).filter(is_usable).count() < cluster.workers.len()
-    {
+    view.list(objects::registry::NODE, "", None).filter(is_usable).count()
+}
+
+fn unsettled(cluster: &Cluster, view: &View) -> Option<String> {
+    if cluster.leader().is_none() || n_usable_nodes(view) < cluster.workers.len() {
         return Some("a node is not ready, or no master leads".into());
     }
     let mut pods = view.list(objects::registry::POD, "", None);
