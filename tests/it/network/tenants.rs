@@ -110,4 +110,8 @@ pub(super) fn a_pod_cannot_send_from_another_address(lab: &Lab) {
         let script = format!("{} ip address add {unused} dev eth0; sleep 1; {}", ping(own), ping(unused));
         assert_eq!(lab.exec("forger", &script).trim(), "1 packets received\n0 packets received", "{own}");
     }
+    let witness = lab.pod_ips("witness")[0];
+    let script =
+        format!("ip link set eth0 address 02:00:00:00:00:01; ping -c 2 -W 2 {witness} | grep -o '. packets received'");
+    assert_eq!(lab.exec("forger", &script).trim(), "0 packets received", "with another MAC address");
 }

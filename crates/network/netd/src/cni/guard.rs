@@ -1,4 +1,5 @@
-//! Drops what a pod sends from an address that is not its own, because NetworkPolicy identifies a pod by its address.
+//! Drops what a pod sends from an address that is not its own, because NetworkPolicy identifies a pod by its address. With
+//! a neighbour's MAC address as its source, a pod would make the bridge send it that neighbour's packets.
 //!
 //! The check is a classic BPF filter on the pod's bridge port, and disappears with the port. See tc-bpf(8).
 
@@ -22,6 +23,7 @@ const TC_ACT_OK: u32 = 0;
 const TC_ACT_SHOT: u32 = 2;
 
 // Offsets in an Ethernet frame.
+const ETHER_SOURCE: u32 = 6;
 const ETHER_TYPE: u32 = 12;
 const IPV4_SOURCE: u32 = 26;
 const ARP_SENDER: u32 = 28;
@@ -67,9 +69,15 @@ fn instruction(code: u32, skip_if_false: usize, operand: u32) -> Vec<u8> {
     [&(code as u16).to_ne_bytes()[..], &[0, skip_if_false as u8], &operand.to_ne_bytes()].concat()
 }
 
-fn program(addresses: &[IpNet]) -> Vec<Vec<u8>> {
+fn program([a, b, c, d, e, f]: [u8; 6], addresses: &[IpNet]) -> Vec<Vec<u8>> {
+    let source = [
+        (BPF_W, ETHER_SOURCE, u32::from_be_bytes([a, b, c, d])),
+        (BPF_H, ETHER_SOURCE + 4, u16::from_be_bytes([e, f]).into()),
+    ];
     let mut program = Vec::new();
     for pattern in addresses.iter().flat_map(|address| patterns(address.addr())) {
+        // The source comes first, because a load beyond the end of a short frame lets the frame pass.
+        let pattern = [&source[..], &pattern].concat();
         for (i, (size, offset, value)) in pattern.iter().enumerate() {
             let to_next_pattern = 2 * (pattern.len() - i) - 1;
             program.push(instruction(BPF_LD | size | BPF_ABS, 0, *offset));
@@ -81,13 +89,18 @@ fn program(addresses: &[IpNet]) -> Vec<Vec<u8>> {
     program
 }
 
-pub(super) async fn attach(host: &mut Handle, port: i32, addresses: &[IpNet]) -> Result<(), rtnetlink::Error> {
+pub(super) async fn attach(
+    host: &mut Handle,
+    port: i32,
+    hardware: [u8; 6],
+    addresses: &[IpNet],
+) -> Result<(), rtnetlink::Error> {
     let mut queue = TcMessage::with_index(port);
     (queue.header.parent, queue.header.handle) = (TcHandle::INGRESS, TcHandle { major: 0xffff, minor: 0 });
     let shared_filters = DefaultNla::new(TCA_EGRESS_BLOCK, crate::isolation::BLOCK.to_ne_bytes().into());
     queue.attributes = vec![TcAttribute::Kind("clsact".into()), TcAttribute::Other(shared_filters)];
     create(host, RouteNetlinkMessage::NewQueueDiscipline(queue)).await?;
-    let program = program(addresses);
+    let program = program(hardware, addresses);
     let options = [
         TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS_LEN, (program.len() as u16).to_ne_bytes().into())),
         TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS, program.concat())),

@@ -11,11 +11,14 @@ use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridgePort, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 
 pub(super) const INTERFACE: &str = "eth0";
+/// The first byte of a MAC address that no vendor has assigned.
+const LOCAL_UNICAST: u8 = 0x02;
 
 fn failed(action: &'static str) -> impl Fn(rtnetlink::Error) -> io::Error {
     move |error| io::Error::other(format!("cannot {action}: {error}"))
@@ -48,14 +51,20 @@ fn set(setting: &str, value: &str) -> io::Result<()> {
 
 async fn add_port(name: &str, namespace: &File, mtu: u32, addresses: &[IpNet]) -> io::Result<()> {
     let mut host = connect()?;
-    let peer = LinkUnspec::new_with_name(INTERFACE).mtu(mtu).setns_by_fd(namespace.as_raw_fd()).build();
+    let [a, b, c, d, e, ..] = RandomState::new().hash_one(name).to_ne_bytes();
+    let hardware = [LOCAL_UNICAST, a, b, c, d, e];
+    let peer = LinkUnspec::new_with_name(INTERFACE)
+        .address(hardware.into())
+        .mtu(mtu)
+        .setns_by_fd(namespace.as_raw_fd())
+        .build();
     let pair = LinkVeth::new(name, INTERFACE).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
     let pair = pair.mtu(mtu).controller(if_nametoindex(BRIDGE)?).build();
     host.link().add(pair).execute().await.map_err(failed("create the pod's interface"))?;
     // The port needs no address, and must not accept a pod's router advertisements.
     set(&format!("ipv6/conf/{name}/disable_ipv6"), "1")?;
     let index = if_nametoindex(name)?;
-    let guarded = super::guard::attach(&mut host, index.cast_signed(), addresses).await;
+    let guarded = super::guard::attach(&mut host, index.cast_signed(), hardware, addresses).await;
     guarded
         .map_err(failed("filter the pod's source addresses, which needs the kernel modules sch_ingress and cls_bpf"))?;
     // With hairpin mode, a pod reaches itself through its Service.
