@@ -106,7 +106,7 @@ fn iptables_changes(rules: &str, is_marking: bool) -> Vec<Vec<String>> {
     let of_pods = [format!("-i {BRIDGE}"), format!("-o {BRIDGE}"), format!("-i {TUNNEL}")];
     let translated = "-m conntrack --ctstate DNAT".to_string();
     // For a node port whose endpoint is on another node.
-    let of_services = format!("{translated} -m connmark --mark {SERVICE_MARK}/{SERVICE_MARK}");
+    let of_services = format!("{translated} -m connmark --mark {SERVICE_MARK:#x}/{SERVICE_MARK:#x}");
     let mut changes = Vec::new();
     if rules.contains("-P FORWARD DROP") {
         // Appended, so that the administrator's own rules come first.
@@ -135,7 +135,7 @@ fn nftables_changes(Chain { family, table, name, .. }: &Chain, rules: &str, is_m
     let wanted = [
         format!("iifname {{ \"{BRIDGE}\", \"{TUNNEL}\" }}"),
         format!("oifname \"{BRIDGE}\""),
-        format!("ct status dnat ct mark & {SERVICE_MARK} != 0"),
+        format!("ct status dnat ct mark & {SERVICE_MARK:#x} != 0"),
     ];
     let (present, mut lines) = (handles(COMMENT), Vec::new());
     let mut unwanted = if is_marking { handles(OLD_COMMENT) } else { Vec::new() };

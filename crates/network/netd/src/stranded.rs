@@ -1,9 +1,12 @@
-//! Frees the tracked connections that lead to a dead node, or that began while the rules were missing.
+//! Frees the tracked connections that lead to a dead node, that began while the rules were missing, or
+//! that could leave the encrypted network.
 
 use crate::checksum;
 use crate::conntrack::{dump, ends, open, send};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackAttribute, ConntrackMessage, Protocol, Status, Tuple};
+use netplan::SERVICE_MARK;
+use netplan::encryption::{API_MARK, POD_PORTS, Plan, TUNNEL_MARK};
 use netplan::suspicion::Suspects;
 use socket2::{Domain, Socket, Type};
 use std::collections::BTreeSet;
@@ -18,6 +21,9 @@ struct Flow {
     frontend: SocketAddr,
     /// The address that it was translated to.
     target: SocketAddr,
+    /// The client's address as the target sees it.
+    source: SocketAddr,
+    mark: u32,
     has_reply: bool,
     /// For TCP: the handshake is complete.
     is_assured: bool,
@@ -25,22 +31,21 @@ struct Flow {
 
 /// Returns a TCP or UDP flow with its original tuple.
 fn parse(attributes: Vec<ConntrackAttribute>) -> Option<(Flow, Vec<Tuple>)> {
-    let (mut original, mut reply, mut status) = (Vec::new(), Vec::new(), None);
+    let (mut original, mut reply, mut status, mut mark) = (Vec::new(), Vec::new(), None, 0);
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = tuple,
             ConntrackAttribute::CtaTupleReply(tuple) => reply = tuple,
             ConntrackAttribute::CtaStatus(bits) => status = Some(bits),
+            ConntrackAttribute::CtaMark(bits) => mark = bits,
             _ => {}
         }
     }
     let protocol = if ends(&original, Protocol::Tcp).is_some() { Protocol::Tcp } else { Protocol::Udp };
-    let ((client, frontend), (target, _)) = (ends(&original, protocol)?, ends(&reply, protocol)?);
+    let ((client, frontend), (target, source)) = (ends(&original, protocol)?, ends(&reply, protocol)?);
     let (is_tcp, has_reply) = (protocol == Protocol::Tcp, status?.contains(Status::SeenReply));
-    Some((
-        Flow { is_tcp, client, frontend, target, has_reply, is_assured: status?.contains(Status::Assured) },
-        original,
-    ))
+    let is_assured = status?.contains(Status::Assured);
+    Some((Flow { is_tcp, client, frontend, target, source, mark, has_reply, is_assured }, original))
 }
 
 /// Deletes the selected flows, and returns them. Blocks.
@@ -98,26 +103,49 @@ fn challenge(from: SocketAddr, to: SocketAddr) -> Option<Vec<u8>> {
     Some([header, addresses, segment].concat())
 }
 
+/// Makes the receiver of each pair send a segment on its connection. One that misses this is reset when it next sends.
+fn send_challenges(pairs: &[(SocketAddr, SocketAddr)], packet_mark: u32) -> io::Result<()> {
+    for domain in [Domain::IPV4, Domain::IPV6] {
+        let mut pairs = pairs.iter().filter(|(_, to)| Domain::for_address(*to) == domain).peekable();
+        if pairs.peek().is_none() {
+            continue;
+        }
+        let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(nix::libc::IPPROTO_RAW.into()))?;
+        socket.set_mark(packet_mark)?;
+        for (from, to) in pairs {
+            let Some(packet) = challenge(*from, *to) else { continue };
+            socket.send_to(&packet, &SocketAddr::new(to.ip(), 0).into()).ok();
+        }
+    }
+    Ok(())
+}
+
 /// Ends the flows to these addresses, and resets the TCP connections among them, also idle ones. Blocks.
 ///
 /// A reset needs the client's sequence number, so the client is made to send a segment. Without its entry, that reaches
 /// another endpoint or the rule for evicted pods, and either responds with a reset.
 pub(crate) fn reset(evicted: &BTreeSet<IpAddr>) -> io::Result<()> {
     let flows = delete(|flow| evicted.contains(&flow.target.ip()))?;
-    for domain in [Domain::IPV4, Domain::IPV6] {
-        let is_open = |flow: &&Flow| flow.is_tcp && flow.has_reply && Domain::for_address(flow.client) == domain;
-        let mut open = flows.iter().filter(is_open).peekable();
-        if open.peek().is_none() {
-            continue;
-        }
-        let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(nix::libc::IPPROTO_RAW.into()))?;
-        for flow in open {
-            let Some(packet) = challenge(flow.frontend, flow.client) else { continue };
-            // A client that misses it is reset when it next sends.
-            socket.send_to(&packet, &SocketAddr::new(flow.client.ip(), 0).into()).ok();
-        }
-    }
-    Ok(())
+    let open = flows.iter().filter(|flow| flow.is_tcp && flow.has_reply);
+    send_challenges(&Vec::from_iter(open.map(|flow| (flow.frontend, flow.client))), 0)
+}
+
+/// Whether the server's host would reply in plain text after it has lost its entry for this flow.
+fn predates_encryption(flow: &Flow, Plan { rules, config, .. }: &Plan) -> bool {
+    let is_of_pod = config.inner_networks.iter().any(|network| network.contains(&flow.client.ip()));
+    let is_of_service = flow.mark & SERVICE_MARK != 0 && !rules.own.contains(&flow.client.ip());
+    let is_forwarded = flow.source.ip() != flow.client.ip() && (is_of_pod || is_of_service);
+    let is_tunneled = rules.peers.contains(&flow.target.ip()) && flow.mark & API_MARK == 0;
+    flow.is_tcp && is_forwarded && is_tunneled && !POD_PORTS.contains(&flow.source.port())
+}
+
+/// Resets both ends of those connections to other hosts that were translated without the rules of the encrypted network.
+/// Returns their number. Blocks.
+pub(crate) fn reset_unrecognizable(plan: &Plan) -> io::Result<usize> {
+    let flows = delete(|flow| predates_encryption(flow, plan))?;
+    send_challenges(&Vec::from_iter(flows.iter().map(|flow| (flow.source, flow.target))), TUNNEL_MARK)?;
+    send_challenges(&Vec::from_iter(flows.iter().map(|flow| (flow.frontend, flow.client))), 0)?;
+    Ok(flows.len())
 }
 
 #[cfg(test)]
@@ -134,7 +162,8 @@ mod tests {
             ("10.1.2.7:8080", "10.1.2.7:8080", false, false),
         ] {
             let [client, frontend, target] = ["10.1.1.2:4000", frontend, target].map(|text| text.parse().unwrap());
-            let flow = Flow { is_tcp: true, client, frontend, target, has_reply, is_assured: false };
+            let flow =
+                Flow { is_tcp: true, client, frontend, target, source: client, mark: 0, has_reply, is_assured: false };
             assert_eq!(is_unanswered(&flow, &suspects), expected, "{flow:?}");
         }
     }
@@ -149,8 +178,42 @@ mod tests {
             ("10.1.1.3:4000", false, false, true),
         ] {
             let [client, target] = [client, "10.96.0.5:80"].map(|text| text.parse().unwrap());
-            let flow = Flow { is_tcp: true, client, frontend: target, target, has_reply, is_assured };
+            let flow =
+                Flow { is_tcp: true, client, frontend: target, target, source: client, mark: 0, has_reply, is_assured };
             assert_eq!(is_unchecked(&flow, &isolated), expected, "{flow:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_pods_older_connection_to_another_host_is_reset() {
+        let [own, peer] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
+        let mut plan = Plan::default();
+        plan.rules.own.push(own);
+        plan.rules.peers.insert(peer);
+        plan.config.inner_networks.push("10.1.0.0/16".parse().unwrap());
+        for (client, source, target, mark, expected) in [
+            ("10.1.1.2:4000", "192.0.2.1:40000", "192.0.2.2:80", 0, true),
+            ("10.1.1.2:4000", "192.0.2.1:20000", "192.0.2.2:80", 0, false),
+            ("10.1.1.2:4000", "192.0.2.1:40000", "192.0.2.2:6443", API_MARK, false),
+            ("10.1.1.2:4000", "192.0.2.1:40000", "192.0.2.9:80", 0, false),
+            ("192.0.2.1:4000", "192.0.2.1:4000", "192.0.2.2:22", 0, false),
+            ("192.0.2.1:4000", "10.1.1.0:4000", "192.0.2.2:80", SERVICE_MARK, false),
+            ("198.51.100.7:4000", "192.0.2.1:40000", "192.0.2.2:80", SERVICE_MARK, true),
+            // A container of Docker on this host.
+            ("172.17.0.2:4000", "192.0.2.1:40000", "192.0.2.2:22", 0, false),
+        ] {
+            let [client, source, target] = [client, source, target].map(|text| text.parse().unwrap());
+            let flow = Flow {
+                is_tcp: true,
+                client,
+                frontend: target,
+                target,
+                source,
+                mark,
+                has_reply: true,
+                is_assured: true,
+            };
+            assert_eq!(predates_encryption(&flow, &plan), expected, "{flow:?}");
         }
     }
 }

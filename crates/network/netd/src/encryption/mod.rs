@@ -5,7 +5,7 @@ mod pin;
 mod proofs;
 
 use crate::host::has_interface;
-use crate::{Error, Options, failed};
+use crate::{Error, Options, Task, failed};
 use mesh::config::Masters;
 use mesh::{DEVICE, Phase, PublicKey};
 use netplan::Cluster;
@@ -22,6 +22,8 @@ use tunnel::keys::{self, Keys};
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A tunnel that has worked can fail for this long before it is reported. A busy host can miss one deadline.
 const FAILURE_TOLERATED: Duration = Duration::from_secs(3);
+/// The time in which the requests from before the switch can finish.
+const OLDER_CONNECTIONS_MAX: Duration = Duration::from_secs(300);
 
 /// What the worker reports to the masters.
 #[derive(Clone, PartialEq)]
@@ -59,6 +61,16 @@ fn store(data_dir: &Path, keys: &Keys) -> io::Result<()> {
     host_os::files::replace_durably_with_mode(&data_dir.join(keys::FILE), serde_json::to_vec(keys)?, 0o600)
 }
 
+async fn reset_older_connections(plan: Plan) {
+    tokio::time::sleep(OLDER_CONNECTIONS_MAX).await;
+    let reset = tokio::task::spawn_blocking(move || crate::stranded::reset_unrecognizable(&plan)).await;
+    match reset.map_err(io::Error::other).flatten() {
+        Ok(0) => {}
+        Ok(n_connections) => tracing::info!(n_connections, "reset connections to other hosts that predate encryption"),
+        Err(error) => tracing::warn!(%error, "cannot reset the connections that predate encryption"),
+    }
+}
+
 /// A new result of the tunnel process: its findings, or its failure.
 pub struct Change(io::Result<Findings>);
 
@@ -74,6 +86,8 @@ pub(crate) struct Encryption {
     known: Known,
     stored_proofs: proofs::Proven,
     has_pinned: bool,
+    /// Exists while encryption is enforced.
+    later_reset: Option<Task>,
     failing_since: Option<Instant>,
     /// Checks are due at multiples of `CHECK_EVERY` from this time, so that frequent updates do not postpone them.
     started: Instant,
@@ -94,6 +108,7 @@ impl Encryption {
             known: Known { proven: stored_proofs.clone(), ..Known::default() },
             stored_proofs,
             has_pinned: false,
+            later_reset: None,
             failing_since: None,
             started: Instant::now(),
         }
@@ -165,6 +180,12 @@ impl Encryption {
         } else if has_interface(DEVICE) {
             Process(&options.run_dir).stop().await.map_err(failed("stop the tunnel process"))?;
             device::remove().await?;
+        }
+        match &self.plan {
+            Some(plan) if plan.rules.phase == Phase::Enforced => {
+                self.later_reset.get_or_insert_with(|| Task::spawn(reset_older_connections(plan.clone())));
+            }
+            _ => self.later_reset = None,
         }
         if self.stored_proofs != self.known.proven {
             match proofs::store(&options.run_dir, &self.known.proven).await {

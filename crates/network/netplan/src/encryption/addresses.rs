@@ -18,9 +18,8 @@ pub(super) const ADDRESSES_MAX: usize = 2;
 /// The evidence that an address belongs to a node, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
-    /// The node is behind the same NAT as this one, or has two addresses on this node's links.
-    Neighbour,
-    /// The masters see the node in the other family, so they cannot check this address.
+    /// The masters see the node in the other family, so they cannot check this address. The node may send from it and
+    /// gets its replies, but new connections to it are dropped.
     OtherFamily,
     Seen,
     /// The node has responded to a challenge that this node sent to the address.
@@ -43,6 +42,8 @@ pub(super) struct Addresses<'a> {
     pub(super) claims: BTreeMap<IpAddr, Claim<'a>>,
     /// The addresses of other nodes that are not tunneled to them.
     pub(super) exceptions: Vec<Exception>,
+    /// Those of the exceptions that are tunneled for replies only.
+    pub(super) replies_only: BTreeSet<IpAddr>,
 }
 
 /// One address of one node, with its evidence or the reason why it has none.
@@ -81,7 +82,8 @@ impl<'a> Inputs<'a> {
         let shares_nat =
             self.own.tunnel.is_some_and(|own| own.seen_at == seen_at) || self.own.public.contains(&seen_at);
         if node.is_unconfirmed() && (shares_nat || links.is_some_and(|(one, other)| one != other)) {
-            return Ok(Evidence::Neighbour);
+            // The address is at this site, so a challenge can reach it.
+            return Err(Reason::Unproven);
         }
         // With both on one link, a load balancer or a router of this site translates the session of a neighbour.
         if is_ambiguous && links.is_none() { Err(Reason::BehindNat) } else { Err(Reason::Unproven) }
@@ -127,6 +129,10 @@ impl<'a> Inputs<'a> {
             }
             for listing in listings.iter().filter(|listing| listing.name != self.name) {
                 let reason = match (claim, listing.evidence) {
+                    (Some(Claim::Tunneled(owner)), Ok(Evidence::OtherFamily)) if owner == listing.name => {
+                        addresses.replies_only.insert(address);
+                        Reason::Unproven
+                    }
                     (Some(Claim::Tunneled(owner)), _) if owner == listing.name => continue,
                     (Some(Claim::Tunneled(_)), _) => Reason::OtherNode,
                     (_, Err(reason)) if reason.is_dropped() == claim.is_some() => reason,

@@ -18,6 +18,7 @@ use mesh::subnets::Subnets;
 use mesh::{MTU_MAX, MTU_MIN, OVERHEAD_BYTES, PORT, Phase, PublicKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 
 /// The bit of the packet mark that routes a packet for a node's address into the tunnel. In the connection mark, it means
 /// that the connection arrives through the tunnel, or may have. It is not a bit of 51820, which wg-quick uses.
@@ -28,6 +29,9 @@ pub const PINNED_MARK: u32 = 0x100;
 pub const HOST_MARK: u32 = 0x80;
 /// The bit of the connection mark that means "this leads to the API, which has TLS, and stays outside the tunnel".
 pub const API_MARK: u32 = 0x10;
+/// The source ports of the pods' connections to other hosts. They lie below the node ports and the ephemeral ports, and
+/// above those of most servers, so a host that has forgotten such a connection can still tell it from its own.
+pub const POD_PORTS: RangeInclusive<u16> = 10_000..=29_999;
 /// Of the addresses that a worker reports for its host. Every other worker receives them.
 pub const LINKS_MAX: usize = 16;
 /// Checking all pairs would cost the square of the number of nodes.
@@ -43,6 +47,8 @@ pub struct Rules {
     pub hosts: BTreeSet<IpAddr>,
     /// Those of `hosts` whose nodes have a key, and so follow the phases.
     pub peers: BTreeSet<IpAddr>,
+    /// Those of `peers` to which no connection may be opened, because nothing shows that their nodes have them.
+    pub replies_only: BTreeSet<IpAddr>,
     /// The other addresses of those nodes in the same networks. A connection from before the switch can have one as its
     /// source.
     pub unlisted: BTreeSet<IpAddr>,
@@ -121,7 +127,8 @@ impl Inputs<'_> {
 
     /// Returns the tunneled addresses of each node, this one included.
     fn add_hosts(&self, plan: &mut Plan) -> BTreeMap<&str, Vec<IpAddr>> {
-        let Addresses { claims, exceptions } = self.addresses(&plan.config);
+        let Addresses { claims, exceptions, replies_only } = self.addresses(&plan.config);
+        plan.rules.replies_only = replies_only;
         let contested = exceptions.iter().filter(|exception| exception.reason == Reason::Contested);
         // Nodes behind NAT have their tunnel addresses.
         let is_needed = |name: &str| self.cluster.nodes.get(name).is_some_and(|node| !node.is_unconfirmed());

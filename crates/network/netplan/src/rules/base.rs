@@ -83,7 +83,7 @@ fn nat(context: Context, family: Family, items: &mut Items) {
     let (pods, masquerade) = (of_family(&settings.pod_cidrs, family), super::encryption::masquerade(context));
     let mut lines = vec![
         "type nat hook postrouting priority 100".into(),
-        format!("ct mark & {SERVICE_MARK} != 0 jump {}", super::usage::CHAIN),
+        format!("ct mark & {SERVICE_MARK:#x} != 0 jump {}", super::usage::CHAIN),
         format!("meta mark & {MASQUERADE} != 0 meta mark set meta mark ^ {MASQUERADE} {masquerade}"),
         format!("ct status dnat {f} saddr . {f} daddr @hairpin masquerade fully-random"),
         format!("ct status dnat {f} saddr {loopback} oifname \"{BRIDGE}\" masquerade fully-random"),
@@ -120,7 +120,7 @@ fn filter(context: Context, family: Family, items: &mut Items) {
     let mut forward = vec!["type filter hook forward priority -10".into()];
     // A connection that a worker of feature level 4 translated has no mark.
     for pods in of_family(&context.cluster.settings.pod_cidrs, family) {
-        let unmarked = format!("ct status dnat ct mark & {SERVICE_MARK} == 0 ct state established");
+        let unmarked = format!("ct status dnat ct mark & {SERVICE_MARK:#x} == 0 ct state established");
         forward.push(format!("{unmarked} ct reply {f} saddr {pods} {}", mark_connection()));
     }
     forward.push("ct state established,related accept".into());

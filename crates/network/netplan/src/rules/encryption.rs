@@ -6,14 +6,14 @@
 use super::proxy_peer::PROXY_MARK;
 use super::{Context, SERVICE_MARK, of_family, outside};
 use crate::BRIDGE;
-use crate::encryption::{API_MARK, HOST_MARK, PINNED_MARK, Rules, TUNNEL_MARK};
+use crate::encryption::{API_MARK, HOST_MARK, PINNED_MARK, POD_PORTS, Rules, TUNNEL_MARK};
 use crate::nft::{Family, Items};
 use mesh::{DEVICE, Phase};
 use std::net::IpAddr;
 
-/// The source ports of the pods' connections to other hosts. They lie below the node ports and the ephemeral ports, and
-/// above those of most servers, so a host that has forgotten such a connection can still tell it from its own.
-const POD_PORTS: &str = "10000-29999";
+fn pod_ports() -> String {
+    format!("{}-{}", POD_PORTS.start(), POD_PORTS.end())
+}
 
 pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     let Some(rules) = &context.local.encryption else { return };
@@ -25,6 +25,7 @@ pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
     let sets = [
         ("wg_hosts", &rules.hosts),
         ("wg_peers", &rules.peers),
+        ("wg_replies_only", &rules.replies_only),
         ("wg_unlisted", &rules.unlisted),
         ("wg_own", &rules.reachable_at),
     ];
@@ -62,7 +63,7 @@ fn translate(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     // The kernel forgets a masqueraded connection when its route moves to another device.
     let snat = format!("ct mark set ct mark | {PINNED_MARK:#x} snat to {f} daddr map @wg_sources");
     let otherwise = format!("ct mark set ct mark & {:#x} masquerade fully-random", !PINNED_MARK);
-    let to_host = format!("{f} daddr @wg_hosts meta l4proto {{ tcp, udp }} {snat} : {POD_PORTS} fully-random");
+    let to_host = format!("{f} daddr @wg_hosts meta l4proto {{ tcp, udp }} {snat} : {} fully-random", pod_ports());
     let is_tunneled = format!("ct mark & {API_MARK:#x} == 0");
     let lines = [format!("{is_tunneled} {to_host}"), format!("{is_tunneled} {snat} fully-random"), otherwise];
     items.chain(f, "wg_masquerade", &lines);
@@ -102,7 +103,7 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     let mut encrypted = Vec::new();
     if rules.phase >= Phase::Sending {
         encrypted.push(format!("ct mark & {TUNNEL_MARK:#x} != 0"));
-        encrypted.push(format!("ct direction original ct mark & {SERVICE_MARK} != 0"));
+        encrypted.push(format!("ct direction original ct mark & {SERVICE_MARK:#x} != 0"));
         encrypted.push(format!("meta mark {PROXY_MARK}"));
         for own in of_family(&context.node.pod_cidrs, f) {
             // This leaves out the replies to a host that is an ordinary client of a node port.
@@ -117,7 +118,10 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
     }
     let mark = |matches: &String| format!("{matches} meta mark set meta mark | {TUNNEL_MARK:#x}");
     let for_api = format!("ct mark & {API_MARK:#x} != 0 return");
-    items.chain(f, "wg_mark", &Vec::from_iter(std::iter::once(for_api).chain(encrypted.iter().map(mark))));
+    let is_own_connection = format!("ct state new ct mark & {TUNNEL_MARK:#x} == 0 meta mark & {TUNNEL_MARK:#x} != 0");
+    let to_unproven = format!("{is_own_connection} {f} daddr @wg_replies_only counter drop");
+    let marks = std::iter::once(for_api).chain(encrypted.iter().map(mark));
+    items.chain(f, "wg_mark", &Vec::from_iter(marks.chain([to_unproven])));
     // Only an opening segment counts, so that an open connection keeps its way. One that has arrived through the tunnel
     // needs it for the replies.
     let is_opening = format!("ct state new ct mark & {TUNNEL_MARK:#x} == 0 tcp flags & (syn | ack) == syn");
@@ -141,11 +145,12 @@ fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
 /// Marks what a server of this host sends on a pod's connection whose conntrack entry has expired or was flushed.
 fn to_forgotten_pods(f: Family) -> [String; 3] {
     let (to_peer, remember) = (format!("{f} daddr @wg_peers"), format!("ct mark set ct mark | {TUNNEL_MARK:#x}"));
+    let ports = pod_ports();
     [
-        format!("ct state new {to_peer} udp dport {POD_PORTS} {remember}"),
-        format!("ct state new {to_peer} tcp dport {POD_PORTS} tcp flags & syn == 0 {remember}"),
+        format!("ct state new {to_peer} udp dport {ports} {remember}"),
+        format!("ct state new {to_peer} tcp dport {ports} tcp flags & syn == 0 {remember}"),
         // Such as a segment with FIN, which gets no entry.
-        format!("ct state invalid {to_peer} tcp dport {POD_PORTS} meta mark set meta mark | {TUNNEL_MARK:#x}"),
+        format!("ct state invalid {to_peer} tcp dport {ports} meta mark set meta mark | {TUNNEL_MARK:#x}"),
     ]
 }
 
@@ -174,7 +179,7 @@ fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
         format!("ct mark & {API_MARK:#x} != 0 return"),
         format!("ct direction original ct mark & {TUNNEL_MARK:#x} != 0 counter drop"),
         format!("ct direction original ct mark set ct mark | {HOST_MARK:#x} return"),
-        format!("ct direction reply ct mark & {SERVICE_MARK} != 0 counter drop"),
+        format!("ct direction reply ct mark & {SERVICE_MARK:#x} != 0 counter drop"),
     ];
     for own in of_family(&context.node.pod_cidrs, f) {
         from_peers.push(format!("ct direction reply ct original {f} saddr {own} counter drop"));

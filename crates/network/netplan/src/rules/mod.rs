@@ -21,7 +21,7 @@ const MASQUERADE: &str = "0x4000";
 
 /// The bit of the connection mark that means "translated for a Service". The host's forward chains accept only those
 /// translated connections. It is not a bit of 51820, which wg-quick stores in that mark.
-pub const SERVICE_MARK: &str = "0x2000";
+pub const SERVICE_MARK: u32 = 0x2000;
 
 /// What every rule may depend on.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(crate) struct Context<'a> {
 }
 
 fn mark_connection() -> String {
-    format!("ct mark set ct mark | {SERVICE_MARK}")
+    format!("ct mark set ct mark | {SERVICE_MARK:#x}")
 }
 
 fn of_family(networks: &[IpNet], family: Family) -> Vec<IpNet> {

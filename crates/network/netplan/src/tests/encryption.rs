@@ -56,7 +56,10 @@ fn a_worker_gets_only_an_address_that_is_shown_to_be_its_own() {
     assert_eq!(addresses(&claims), "[[], [192.0.2.2/32], [], []]");
     let homes =
         [MIXED[2], ("192.168.1.3", "198.51.100.3"), ("192.168.1.3", "203.0.113.1"), ("192.168.1.2", "203.0.113.2")];
-    assert_eq!(addresses(&homes), "[[192.168.1.3/32], [], []]");
+    assert_eq!(addresses(&homes), "[[], [], []]");
+    let (_, plan, _) = planned(Phase::Enforced, &homes);
+    let neighbour = "192.168.1.3".parse().unwrap();
+    assert!(plan.rules.hosts.contains(&neighbour) && plan.config.peers[0].unproven == [neighbour]);
 }
 
 /// What `n1`, at 10.0.0.1/24, does with the addresses of one other node. It has a key unless `seen_at` is empty.
@@ -75,7 +78,8 @@ fn handling_with(addresses: &[&str], links: &[&str], seen_at: &str, known: &Know
     let plan = encryption::plan(&worker.cluster, "n1", &links, known, &Host::default()).unwrap();
     let tunneled = plan.config.peers.iter().flat_map(|peer| &peer.subnets[1..]).map(|host| host.addr());
     assert!(tunneled.clone().all(|address| plan.rules.hosts.contains(&address)));
-    let mut lines = Vec::from_iter(tunneled.map(|address| format!("{address} tunneled")));
+    let attracted = tunneled.filter(|address| !plan.rules.replies_only.contains(address));
+    let mut lines = Vec::from_iter(attracted.map(|address| format!("{address} tunneled")));
     for exception in &plan.config.exceptions {
         assert_eq!(plan.rules.hosts.contains(&exception.address), exception.reason.is_dropped());
         lines.push(format!("{} {:?}", exception.address, exception.reason));
@@ -88,8 +92,8 @@ fn every_address_is_tunneled_dropped_or_a_listed_private_one_behind_nat() {
     for (addresses, links, seen_at, expected) in [
         (&["192.0.2.2"][..], &["192.0.2.1/24"][..], "192.0.2.1", "192.0.2.1 tunneled, 192.0.2.2 Unproven"),
         (&["10.9.0.2"], &["192.0.2.1/24"], "192.0.2.1", "192.0.2.1 tunneled, 10.9.0.2 Unproven"),
-        (&["192.168.1.2", "2001:db8::2"], &[], "192.0.2.1", "2001:db8::2 tunneled, 192.168.1.2 BehindNat"),
-        (&["192.168.1.2", "2001:db8::2"], &[], "2001:db8::2", "192.168.1.2 tunneled, 2001:db8::2 tunneled"),
+        (&["192.168.1.2", "2001:db8::2"], &[], "192.0.2.1", "192.168.1.2 BehindNat, 2001:db8::2 Unproven"),
+        (&["192.168.1.2", "2001:db8::2"], &[], "2001:db8::2", "2001:db8::2 tunneled, 192.168.1.2 Unproven"),
         (&["192.0.2.2"], &[], "198.51.100.1", "192.0.2.2 Unproven"),
         // A load balancer on this node's link.
         (&["10.0.0.2"], &[], "10.0.0.254", "10.0.0.2 Unproven"),
@@ -107,6 +111,8 @@ fn a_proof_puts_an_address_into_the_tunnel_unless_the_node_has_no_key() {
         ("n2", "10.0.0.2", "198.51.100.1", "tunneled"),
         ("n2", "192.0.2.2", "198.51.100.1", "tunneled"),
         ("n3", "192.0.2.2", "198.51.100.1", "Unproven"),
+        ("n2", "2001:db8::2", "198.51.100.1", "tunneled"),
+        ("n3", "2001:db8::2", "198.51.100.1", "Unproven"),
         ("n2", "10.0.0.2", "", "NoKey"),
     ] {
         let mut known = Known::default();
