@@ -36,6 +36,11 @@ impl Process {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
+    /// The ID of its parent. `None` once it has exited.
+    pub fn parent(self) -> Option<i32> {
+        procfs::process::Process::new(self.id).and_then(|process| process.stat()).ok().map(|stat| stat.ppid)
+    }
+
     /// Its arguments, each followed by a space.
     pub fn command_line(self) -> String {
         self.read("cmdline").replace('\0', " ")

@@ -8,6 +8,8 @@ use super::channel;
 use super::cri::VersionRequest;
 use super::cri::runtime_service_client::RuntimeServiceClient;
 use super::installed::{self, Choice, Tried};
+use super::layers::Layers;
+use super::leftovers;
 use super::programs::{self, Helpers, SHIM_GROUP, quoted};
 use super::trial::{Monitor, Trial};
 use crate::image::{self, Recipe};
@@ -93,6 +95,8 @@ pub struct Daemon {
     /// A pod has started with them, and containerd has the resulting configuration.
     is_settled: bool,
     monitor: Option<Arc<Monitor>>,
+    /// Set once the layers have been checked, which precedes the first pod.
+    repaired: tokio::sync::OnceCell<()>,
 }
 
 impl Daemon {
@@ -114,8 +118,14 @@ impl Daemon {
         for dir in [&options.root, &options.state, &options.cni_conf] {
             std::fs::create_dir_all(dir).map_err(Error::io("creating", dir))?;
         }
-        let mut daemon =
-            Daemon { options, programs: installed::fingerprint(), failure: None, is_settled: false, monitor: None };
+        let mut daemon = Daemon {
+            options,
+            programs: installed::fingerprint(),
+            failure: None,
+            is_settled: false,
+            monitor: None,
+            repaired: Default::default(),
+        };
         daemon.adapt_to_programs().await?;
         Ok(daemon)
     }
@@ -189,11 +199,27 @@ impl Daemon {
             self.stop().await?;
         }
         std::fs::write(&path, config).map_err(Error::io("writing", &path))?;
-        if !self.is_alive() {
-            self.spawn()?;
+        if self.is_alive() {
+            self.wait_ready().await?;
+        } else {
+            self.start_again().await?;
         }
-        self.wait_ready().await?;
+        self.repaired.get_or_init(|| self.repair_layers()).await;
         self.import_pause().await
+    }
+
+    fn layers(&self) -> Layers {
+        Layers::new(&self.options.root, &self.options.state)
+    }
+
+    /// A failure, as on a full disk, must not keep the other images from running.
+    async fn repair_layers(&self) {
+        let mounted = crate::mounts::any_below(&self.options.state.join("containerd"));
+        if mounted.is_ok_and(|any| !any)
+            && let Err(error) = self.layers().repair().await
+        {
+            tracing::warn!(%error, "cannot check which layers of images have reached the disk");
+        }
     }
 
     /// Adapts to new programs once two checks agree on them, because a package manager replaces one file at a time.
@@ -265,6 +291,20 @@ impl Daemon {
         }
     }
 
+    /// Starts containerd, waits until it is ready, and removes what its predecessor has left.
+    async fn start_again(&self) -> Result<(), Error> {
+        let state = self.options.state.clone();
+        let shims = tidy(move || {
+            leftovers::remove_empty_namespaces(&state.join("containerd").join(leftovers::NAMESPACES))?;
+            leftovers::shims(&Daemon::socket(&state))
+        })
+        .await;
+        self.spawn()?;
+        self.wait_ready().await?;
+        tidy(move || leftovers::kill_idle(&shims)).await;
+        Ok(())
+    }
+
     fn spawn(&self) -> Result<(), Error> {
         let path = self.log_file();
         let log =
@@ -329,7 +369,8 @@ impl Daemon {
     /// Starts it again whenever it has died, hangs or was upgraded. Runs for as long as the worker does.
     pub async fn supervise(self) {
         let (socket, pid_file) = (Daemon::socket(&self.options.state), self.pid_file());
-        tokio::join!(self.keep_running(), kill_when_frozen(&socket, &pid_file));
+        let layers = self.layers();
+        tokio::join!(self.keep_running(), kill_when_frozen(&socket, &pid_file), layers.keep_synced());
     }
 
     async fn keep_running(mut self) {
@@ -357,15 +398,18 @@ impl Daemon {
             tracing::warn!(n_failures, "containerd exited; restarting it");
             n_failures += 1;
             since = tokio::time::Instant::now();
-            let started = match self.spawn() {
-                Ok(()) => self.wait_ready().await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = started {
+            if let Err(error) = self.start_again().await {
                 tracing::error!(%error, "failed to restart containerd");
             }
         }
     }
+}
+
+/// Runs a clean-up whose failure must not keep containerd from starting.
+async fn tidy<T: Default + Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other).flatten();
+    done.inspect_err(|error| tracing::warn!(%error, "cannot remove what an earlier containerd has left"))
+        .unwrap_or_default()
 }
 
 /// containerd copies the output of containers, so they block when it hangs. They keep running when it is killed.
@@ -427,14 +471,9 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
 
 /// Whether a command line is that of the edge or tunnel process, or of a shim, with this run directory, and not one that mentions them.
 fn serves(command: &[String], state: &Path) -> bool {
-    let is_shim = |program: &str| program.rsplit('/').next().is_some_and(|name| name.starts_with("containerd-shim"));
     match command {
         [_, verb, dir] if verb == "edge" || verb == "tunnel" => Path::new(dir) == state,
-        [program, words @ ..] => {
-            is_shim(program)
-                && words.windows(2).any(|pair| pair[0] == "-address" && Path::new(&pair[1]) == Daemon::socket(state))
-        }
-        [] => false,
+        _ => leftovers::is_shim(command, &Daemon::socket(state)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads what an image declares, and fills empty volumes with its files, as Docker does.
 
 use super::exec::{containers, scoped};
+use super::snapshots;
 use super::{ContainerdRuntime, IMAGE, QUICK, content, cri, failed, request, within};
 use crate::copy::confined::{Order, Outcome, Work};
 use crate::{ContainerSpec, Error, Fill, ImageConfig, Runtime, SandboxSpec};
@@ -14,11 +15,6 @@ use std::time::{Duration, Instant};
 const FILLS_MAX: usize = 4;
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(20);
 const CONFIG_BYTES_MAX: usize = 4 << 20;
-
-mod snapshots {
-    #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("containerd.services.snapshots.v1");
-}
 
 /// The directories of an image's layers, from the mounts of a container that has not started.
 fn layers(mounts: &[snapshots::Mount]) -> Option<Vec<PathBuf>> {

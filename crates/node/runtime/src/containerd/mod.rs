@@ -11,6 +11,8 @@ mod external;
 mod features;
 mod image_contents;
 mod installed;
+mod layers;
+mod leftovers;
 mod limits;
 mod log_ends;
 mod programs;
@@ -53,6 +55,11 @@ mod cri {
 mod content {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("containerd.services.content.v1");
+}
+
+mod snapshots {
+    #![allow(clippy::all, missing_docs)]
+    tonic::include_proto!("containerd.services.snapshots.v1");
 }
 
 const POD_UID: &str = "io.kubernetes.pod.uid";
@@ -807,6 +814,10 @@ impl ContainerdRuntime {
         };
         let made =
             self.uncancelled(|mut client| async move { client.create_container(request(call, SLOW)).await }).await;
+        if made.as_ref().is_err_and(layers::lacks_archive) {
+            // The next attempt then pulls it.
+            self.remove_image(&spec.image).await?;
+        }
         Ok(made.map_err(failed)?.container_id)
     }
 }
