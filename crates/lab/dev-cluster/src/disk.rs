@@ -1,4 +1,4 @@
-//! A master's own disk: an ext4 file system in a file, on a loop device, so that it can be full, slow, and
+//! A member's own disk: an ext4 file system in a file, on a loop device, so that it can be full, slow, and
 //! lose what was not synced, without harm to this machine's own.
 
 use super::cluster::{Cluster, wait_for};
@@ -57,7 +57,7 @@ pub(super) fn make(cluster: &Cluster, name: &str, mib: u64) -> Result<()> {
     let (image, data) = (cluster.node_dir(name).join(IMAGE), cluster.data(name).0);
     if !image.exists() {
         if !nix::unistd::geteuid().is_root() {
-            bail!("--master-disk: mounting a file system requires root");
+            bail!("mounting a file system requires root");
         }
         std::fs::create_dir_all(cluster.node_dir(name))?;
         let unfinished = cluster.node_dir(name).join("disk.new");
@@ -184,6 +184,10 @@ pub fn remount(cluster: &Cluster, name: &str) -> Result<()> {
 /// Unmounts the disk of a member that has ended.
 pub fn unmount(cluster: &Cluster, name: &str) -> Result<()> {
     let data = cluster.data(name).0;
+    // A worker has mounted its pods' volumes there.
+    for point in mounts::points_below(&data)?.iter().filter(|point| **point != data) {
+        mounts::unmount_below(point)?;
+    }
     let unmounted = || Ok(!is_mounted(cluster, name)? || run("umount", &[&data.display().to_string()]).is_ok());
     wait_for(&format!("the disk of {name} to be unmounted"), Duration::from_secs(10), unmounted)
 }

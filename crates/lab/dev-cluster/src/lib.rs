@@ -59,6 +59,10 @@ pub enum Verb {
         /// loop device, which `balsa chaos` can fill, slow down or power off. Requires root.
         #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=65536))]
         master_disk: Option<u64>,
+        /// Give each worker of a new cluster such a disk for its images and volumes. Its pods can fill the disk, and
+        /// `balsa dev crash` loses what was not synced.
+        #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(512..=65536))]
+        worker_disk: Option<u64>,
         /// Container runtime: `containerd`, `process` or `auto`. `auto` selects containerd if it is installed and you
         /// are root.
         #[arg(long, default_value = "auto")]
@@ -222,6 +226,7 @@ pub fn run(verb: Verb) -> Result<()> {
             masters,
             workers,
             master_disk,
+            worker_disk,
             runtime,
             profile,
             ip_family,
@@ -235,6 +240,7 @@ pub fn run(verb: Verb) -> Result<()> {
                 masters,
                 workers,
                 master_disk,
+                worker_disk,
                 profile,
                 ip_family,
                 nat,

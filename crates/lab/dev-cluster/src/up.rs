@@ -136,6 +136,7 @@ pub(super) struct Asked {
     pub(super) workers: Option<usize>,
     /// MiB.
     pub(super) master_disk: Option<u64>,
+    pub(super) worker_disk: Option<u64>,
     /// The masters' timing profile; `lan` for a new cluster.
     pub(super) profile: Option<String>,
     pub(super) ip_family: Option<IpFamily>,
@@ -146,9 +147,8 @@ pub(super) struct Asked {
 }
 
 pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
-    let &Asked {
-        masters: asked_masters, workers: asked_workers, master_disk, ref resolv_conf, encrypt_network, ..
-    } = asked;
+    let &Asked { masters: asked_masters, workers: asked_workers, ref resolv_conf, encrypt_network, .. } = asked;
+    let disks = [("master", asked.master_disk), ("worker", asked.worker_disk)];
     let find = |path: &PathBuf| path.canonicalize().with_context(|| format!("--resolv-conf {}", path.display()));
     let resolv_conf = resolv_conf.as_ref().map(find).transpose()?;
     let (masters, workers) = (asked_masters.unwrap_or(DEFAULT_SIZE), asked_workers.unwrap_or(DEFAULT_SIZE));
@@ -168,9 +168,11 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
                 "warning: --encrypt-network does not change an existing cluster; run `balsa network encryption on`"
             );
         }
-        if let (Some(_), false) = (master_disk, disk::has(&cluster, "master-1")) {
+        if let Some((role, _)) =
+            disks.iter().find(|(role, mib)| mib.is_some() && !disk::has(&cluster, &format!("{role}-1")))
+        {
             bail!(
-                "--master-disk: the cluster in {} was created without dedicated disks; run `balsa dev down` first",
+                "--{role}-disk: the cluster in {} was created without dedicated disks; run `balsa dev down` first",
                 cluster.dir.display()
             );
         }
@@ -183,8 +185,9 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     if cluster.topology.mode == Mode::Namespaces {
         network::ensure(&cluster.topology, &[masters.clone(), workers.clone()].concat())?;
     }
-    if let Some(mib) = master_disk {
-        masters.iter().try_for_each(|name| disk::make(&cluster, name, mib))?;
+    for ((role, mib), names) in disks.into_iter().zip([&masters, &workers]) {
+        let Some(mib) = mib else { continue };
+        names.iter().try_for_each(|name| disk::make(&cluster, name, mib)).with_context(|| format!("--{role}-disk"))?;
     }
     let first = cluster.node_dir("master-1");
     if !first.join("data/identity.json").exists() {
