@@ -89,6 +89,8 @@ const RECOVERIES: &[&[Scenario]] = &[
     scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],
     scenarios![outages::masters_down],
+    scenarios![outages::session_affinity_outlasts_a_restart],
+    scenarios![outages::pool_address_leaves_a_dead_link],
     // Last, because it does not restore the workers' addresses.
     scenarios![hosts::vxlan_without_a_shared_link],
 ];

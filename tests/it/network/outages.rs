@@ -204,3 +204,50 @@ pub(super) fn a_hung_edge_process_is_replaced(lab: &Lab) {
     });
     assert!(edge_process(lab).is_some_and(|now| now != hung));
 }
+
+pub(super) fn session_affinity_outlasts_a_restart(lab: &Lab) {
+    let service = lab.expose("loyal", json!({"sessionAffinity": "ClientIP"}));
+    let clients = [lab.in_pod("client-1"), lab.in_pod("web-1"), lab.on_node(1)];
+    let probes = Vec::from_iter(
+        cluster_ips(&service)
+            .into_iter()
+            .flat_map(|ip| clients.iter().flat_map(move |client| client.both(ip, [80, 80]))),
+    );
+    let first = Vec::from_iter(probes.iter().map(|probe| eventually("the first reply", || probe.pod())));
+    let sticky = Vec::from_iter(probes.into_iter().zip(&first).map(|(probe, pod)| probe.reaches(&[pod])));
+    lab.cluster.dev(&["kill", "worker-1"]);
+    lab.cluster.dev(&["start", "worker-1"]);
+    // Once a new Service works, the new process has written its rules.
+    let ip = cluster_ips(&lab.expose("after-the-restart", json!({})))[0];
+    check("a new Service", &[clients[0].tcp(ip, 80).reaches(WEB)]);
+    check_now("session affinity after a restart", &sticky);
+}
+
+pub(super) fn pool_address_leaves_a_dead_link(lab: &Lab) {
+    let members = ["worker-1", "worker-2", "master-1"];
+    lab.shell("switch", "ip link add clients up type bridge");
+    for (n, member) in (1..).zip(members) {
+        let host = lab.cluster.namespace(member);
+        lab.shell(
+            "switch",
+            &format!("ip link add to-{member} master clients up type veth peer name eth1 netns {host}"),
+        );
+        lab.shell(member, &format!("ip address add 198.51.100.{n}/24 dev eth1; ip link set eth1 up"));
+    }
+    let pool = lab.get("configmap", "kube-system/balsa-network")["data"]["loadBalancerPool"].take();
+    let pool = pool.as_str().unwrap();
+    lab.configure("loadBalancerPool", &format!("{pool},198.51.100.200-198.51.100.200"));
+    let spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "SingleStack", "loadBalancerIP": "198.51.100.200"});
+    lab.expose("second-link", spec);
+    let probes = [lab.on_member("master-1").tcp([198, 51, 100, 200].into(), 80).reaches(WEB)];
+    check("an address on a second link", &probes);
+    let first = announcer(&lab.get("service", "second-link")).unwrap();
+    lab.shell("switch", &format!("ip link set to-worker-{first} down"));
+    check("after the announcer has lost its carrier", &probes);
+    assert_eq!(announcer(&lab.get("service", "second-link")), Some(3 - first));
+    lab.delete("service", "second-link");
+    lab.configure("loadBalancerPool", pool);
+    for member in members {
+        lab.shell(member, "ip link delete eth1");
+    }
+}
