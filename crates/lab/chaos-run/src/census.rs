@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const DEPTH_MAX: usize = 3;
 
 /// By the names of each host's members.
-pub(crate) type Hosts = BTreeMap<String, Census>;
+pub type Hosts = BTreeMap<String, Census>;
 
 /// What the cluster's objects explain.
 #[derive(Default)]
@@ -42,30 +42,36 @@ fn node_addresses(network: &str) -> Vec<String> {
     }
 }
 
-async fn list(world: &World, resource: &str) -> Result<Vec<Value>> {
-    let request = pb::ListRequest { key: api::key("", resource, "", ""), ..Default::default() };
-    api::list(world, &request).await.map_err(api::failed(&format!("list the {resource}")))
+/// The resources whose objects explain what a host has.
+pub const RESOURCES: [&str; 4] = ["pods", "services", "nodes", "persistentvolumes"];
+
+async fn list(world: &World) -> Result<[Vec<Value>; 4]> {
+    let mut lists = RESOURCES.map(|_| Vec::new());
+    for (list, resource) in lists.iter_mut().zip(RESOURCES) {
+        let request = pb::ListRequest { key: api::key("", resource, "", ""), ..Default::default() };
+        *list = api::list(world, &request).await.map_err(api::failed(&format!("list the {resource}")))?;
+    }
+    Ok(lists)
 }
 
-async fn objects(world: &World) -> Result<Objects> {
+fn objects([all_pods, services, nodes, volumes]: &[Vec<Value>; 4]) -> Objects {
     let Objects { mut owners, mut pods } = Objects::default();
-    for pod in list(world, "pods").await?.iter().map(Pod::of) {
+    for pod in all_pods.iter().map(Pod::of) {
         owners.extend(pod.status().pod_ips().iter().map(|entry| entry.ip().to_string()));
         let containers = 1 + pod.spec().containers().iter().count() + pod.spec().init_containers().iter().count();
         pods.push((pod.spec().node_name().into(), pod.metadata().uid().into(), containers));
     }
-    for service in list(world, "services").await?.iter().map(Service::of) {
+    for service in services.iter().map(Service::of) {
         owners.extend(service.spec().cluster_ips().iter().map(String::from));
         owners.extend(service.status().load_balancer().ingress().iter().map(|entry| entry.ip().to_string()));
     }
-    for node in list(world, "nodes").await?.iter().map(Node::of) {
+    for node in nodes.iter().map(Node::of) {
         owners.extend(node.status().addresses().iter().map(|entry| entry.address().to_string()));
         owners.extend(node.spec().pod_cidrs().iter().flat_map(node_addresses));
     }
     owners.retain(|owner| owner.parse::<IpAddr>().is_ok());
-    let volumes = list(world, "persistentvolumes").await?;
     owners.extend(volumes.iter().map(|volume| Object::of(volume).name().to_string()).filter(|name| has_uid(name)));
-    Ok(Objects { owners, pods })
+    Objects { owners, pods }
 }
 
 fn has_uid(text: &str) -> bool {
@@ -154,12 +160,23 @@ fn of_host(cluster: &Cluster, host: &Host, objects: &Objects) -> Result<Census> 
     Ok(census)
 }
 
+/// `lists` has the objects of `RESOURCES`. Blocks.
+pub fn count(cluster: &Cluster, lists: &[Vec<Value>; 4]) -> Result<Hosts> {
+    let objects = objects(lists);
+    cluster.hosts().iter().map(|host| Ok((host.members.join("+"), of_host(cluster, host, &objects)?))).collect()
+}
+
+/// One sentence for each kind of which a host has too much.
+pub fn excess(before: &Hosts, after: &Hosts) -> Vec<String> {
+    let of = |(host, census): (&String, &Census)| Some(leaks::find(host, before.get(host)?, census));
+    after.iter().filter_map(of).flatten().collect()
+}
+
 pub(crate) async fn take(world: &World, target: &Arc<Target>) -> Result<Hosts> {
-    let (objects, target) = (objects(world).await?, target.clone());
-    let count = move || {
-        let Target::Dev(cluster) = &*target else { return Ok(Hosts::new()) };
-        let one = |host: &Host| Ok((host.members.join("+"), of_host(cluster, host, &objects)?));
-        cluster.hosts().iter().map(one).collect::<Result<Hosts>>()
+    let (lists, target) = (list(world).await?, target.clone());
+    let count = move || match &*target {
+        Target::Dev(cluster) => count(cluster, &lists),
+        _ => Ok(Hosts::new()),
     };
     tokio::task::spawn_blocking(count).await?.context("checking the hosts for leaks")
 }
@@ -168,9 +185,7 @@ pub(crate) async fn take(world: &World, target: &Arc<Target>) -> Result<Hosts> {
 pub(crate) async fn leaks(world: &World, target: &Arc<Target>, before: &Hosts) -> Result<Vec<String>> {
     let deadline = Instant::now() + Duration::from_millis(world.scenario.limits.converges.0);
     loop {
-        let after = take(world, target).await?;
-        let of = |(host, census): (&String, &Census)| Some(leaks::find(host, before.get(host)?, census));
-        let found: Vec<String> = after.iter().filter_map(of).flatten().collect();
+        let found = excess(before, &take(world, target).await?);
         if found.is_empty() || Instant::now() > deadline {
             return Ok(found);
         }

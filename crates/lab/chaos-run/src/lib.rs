@@ -9,7 +9,7 @@ mod accidents;
 mod api;
 mod application;
 mod bits;
-mod census;
+pub mod census;
 mod clients;
 mod commands;
 mod faults;

@@ -1,5 +1,6 @@
 //! The events of the generator. Each host has a master and a worker.
 
+use super::visitors;
 use crate::network::lab::{Family, Lab};
 use nix::sys::signal::{Signal, kill};
 use std::time::Duration;
@@ -19,16 +20,27 @@ pub(super) enum Kind {
     FlushWithoutWorker,
     Cut,
     LinkDown,
+    /// As by a reload of the link's driver.
+    RecreateLink,
     Boot,
+    FillDisk,
+    /// The worker stops while pods start that must run once.
+    StopDuringStarts,
+    /// The worker and containerd are killed while pods get their addresses.
+    KillDuringStarts,
 }
 
-const KINDS: [Kind; 12] = [
+const KINDS: [Kind; 16] = [
     Kind::StopWorker,
     Kind::FlushRules,
     Kind::Cut,
-    Kind::FreezeMaster,
+    Kind::FillDisk,
     Kind::Boot,
     Kind::FlushWithoutWorker,
+    Kind::StopDuringStarts,
+    Kind::RecreateLink,
+    Kind::KillDuringStarts,
+    Kind::FreezeMaster,
     Kind::KillRuntime,
     Kind::LinkDown,
     Kind::KillMaster,
@@ -53,7 +65,7 @@ impl Event {
 
     /// Whether no client can use the host meanwhile.
     pub(super) fn takes_the_host(self) -> bool {
-        matches!(self.kind, Kind::Cut | Kind::LinkDown | Kind::Boot | Kind::FlushWithoutWorker)
+        matches!(self.kind, Kind::Cut | Kind::LinkDown | Kind::RecreateLink | Kind::Boot | Kind::FlushWithoutWorker)
     }
 
     fn signal_runtime(self, lab: &Lab, signal: Signal) {
@@ -67,6 +79,9 @@ impl Event {
         let (worker, master) = (format!("worker-{}", self.host), format!("master-{}", self.host));
         let dev = |words: &[&str]| drop(lab.cluster.dev(words));
         let shell = |script: &str| drop(lab.shell(&master, script));
+        let hardware_address =
+            lab.shell(&master, "ip -brief link show eth0").split_whitespace().nth(2).unwrap().to_string();
+        let runs = tempfile::tempdir().unwrap();
         match self.kind {
             Kind::StopWorker => dev(&["kill", &worker, "--signal", "TERM"]),
             Kind::KillWorker => dev(&["kill", &worker]),
@@ -82,18 +97,43 @@ impl Event {
             }
             Kind::Cut => dev(&["cut", &worker, &master]),
             Kind::LinkDown => shell("ip link set eth0 down"),
+            Kind::RecreateLink => shell("ip link delete eth0"),
             Kind::Boot => dev(&["crash", &worker]),
+            Kind::FillDisk => visitors::fill_disk(lab, self.host),
+            Kind::StopDuringStarts => visitors::while_starting(lab, self.host, runs.path(), || {
+                dev(&[
+                    "kill",
+                    &worker,
+                    "--signal",
+                    if self.length.as_secs().is_multiple_of(2) { "TERM" } else { "KILL" },
+                ]);
+            }),
+            Kind::KillDuringStarts => visitors::while_starting(lab, self.host, runs.path(), || {
+                dev(&["kill", &worker]);
+                self.signal_runtime(lab, Signal::SIGKILL);
+            }),
         }
         std::thread::sleep(self.length);
+        // The kernel has removed the route with the link, and a network manager would restore it.
+        let link_up = format!("ip link set eth0 up; ip route add default via {}", lab.outside_ip(Family::V4));
         match self.kind {
             Kind::FreezeRuntime => self.signal_runtime(lab, Signal::SIGCONT),
             Kind::Cut => dev(&["heal"]),
-            Kind::LinkDown => {
-                // The kernel has removed the route with the link, and a network manager would restore it.
-                shell(&format!("ip link set eth0 up; ip route add default via {}", lab.outside_ip(Family::V4)));
+            Kind::LinkDown => shell(&link_up),
+            Kind::RecreateLink => {
+                let peer = format!("name eth0 address {hardware_address} netns {}", lab.cluster.namespace(&master));
+                lab.shell("switch", &format!("ip link add {master} master br0 up type veth peer {peer}"));
+                let address = lab.link_address(10 + self.host, Family::V4);
+                shell(&format!("ip address add {address}/24 dev eth0; {link_up}"));
             }
             _ => {}
         }
         dev(&["up"]);
+        match self.kind {
+            Kind::FillDisk => visitors::free_disk(lab),
+            Kind::StopDuringStarts => visitors::check_runs(lab, runs.path()),
+            Kind::KillDuringStarts => visitors::delete_starters(lab),
+            _ => {}
+        }
     }
 }

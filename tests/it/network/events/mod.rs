@@ -3,11 +3,13 @@
 //! `BALSA_EVENTS` sets the number of events of a soak run. `BALSA_EVENT_SECONDS` gives every event that length.
 
 mod happen;
+mod visitors;
 mod zoo;
 
 use super::lab::{Family, Lab, is_ready, items};
 use super::probe::{Client, get};
 use crate::cluster::{Cluster, wanted};
+use chaos_run::census;
 use happen::{Event, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpStream};
@@ -156,17 +158,9 @@ impl Run<'_> {
     }
 }
 
-/// What the hosts still have of pods.
-fn leftovers(lab: &Lab, host: u8) -> Vec<String> {
-    let data = member::files::DataDir(lab.cluster.dir.join(format!("nodes/worker-{host}/data")));
-    let ports = lab.shell(&format!("master-{host}"), "ip -oneline link show master balsa0");
-    let groups = runtime::cgroup::below(&data.cgroup().unwrap()).into_iter().map(|group| group.display().to_string());
-    let (run_dir, mounts) = (data.run_dir().unwrap(), runtime::mounts::Table::read().unwrap().0);
-    let mounts = mounts.iter().filter(|mount| mount.point.starts_with(&run_dir) || mount.point.starts_with(&data.0));
-    // The directory for CSI drivers is mounted as long as the worker exists.
-    let mounts =
-        mounts.filter(|mount| mount.point != run_dir.join("kubelet")).map(|mount| mount.point.display().to_string());
-    ports.lines().map(String::from).chain(groups.filter(|group| group.contains("pod"))).chain(mounts).collect()
+fn take_census(lab: &Lab) -> census::Hosts {
+    let lists = census::RESOURCES.map(|resource| items(&lab.cluster.json(&["get", resource, "-A"])["items"]).to_vec());
+    census::count(&dev_cluster::Cluster::open(&lab.cluster.dir).unwrap(), &lists).unwrap()
 }
 
 fn setting(name: &str) -> Option<u64> {
@@ -177,12 +171,13 @@ fn run(test: &str, n_hosts: u8, seed: u64, numbers: std::ops::Range<u64>, length
     if !wanted(test) {
         return;
     }
-    let start = |flags: &[&str]| Cluster::up_with(&[flags, &["--shared-hosts"]].concat());
+    let start = |flags: &[&str]| Cluster::up_with(&[flags, &["--shared-hosts", "--worker-disk", "1536"]].concat());
     let Some(lab) = nix::unistd::geteuid().is_root().then(|| Lab::up_by("ipv4", n_hosts, n_hosts, start)).flatten()
     else {
         return testkit::skip(test, "needs root and the containerd runtime");
     };
     let (shared, mut rng) = (tempfile::tempdir().unwrap(), Rng::new(seed));
+    let before = take_census(&lab);
     let run = Run {
         lab: &lab,
         shared: shared.path(),
@@ -201,7 +196,7 @@ fn run(test: &str, n_hosts: u8, seed: u64, numbers: std::ops::Range<u64>, length
     assert!(failures.is_empty(), "seed {seed}:\n{}\n\n{}", failures.join("\n"), lab.warnings());
     zoo::delete(&lab);
     eventually("nothing to be left of the pods", || {
-        let left = Vec::from_iter(lab.workers.iter().flat_map(|host| leftovers(&lab, *host)));
+        let left = census::excess(&before, &take_census(&lab));
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
 }

@@ -51,8 +51,9 @@ fn workload(lab: &Lab, app: &str, shared: &Path) -> Value {
         "bare" => object("v1", "Pod", app, pod),
         "operated" => {
             let mut pod = object("v1", "Pod", app, pod);
+            let uid = lab.get("database", app)["metadata"]["uid"].take();
             pod["metadata"]["ownerReferences"] =
-                json!([{"apiVersion": "zoo.test/v1", "kind": "Database", "name": app, "uid": app, "controller": true}]);
+                json!([{"apiVersion": "zoo.test/v1", "kind": "Database", "name": app, "uid": uid, "controller": true}]);
             pod
         }
         STORE | VAULT => object("apps/v1", "StatefulSet", app, json!({"spec": spec})),
@@ -67,8 +68,19 @@ pub(super) fn all() -> impl Iterator<Item = (&'static str, usize)> {
     STATEFUL.into_iter().map(|app| (app, 1)).chain(STATELESS)
 }
 
+fn create_owner(lab: &Lab) {
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let names = json!({"kind": "Database", "plural": "databases"});
+    let spec = json!({"group": "zoo.test", "scope": "Namespaced", "names": names, "versions": [version]});
+    let metadata = json!({"name": "databases.zoo.test"});
+    lab.apply(&[json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": metadata, "spec": spec})]);
+    testkit::eventually("the new kind", || lab.try_apply(&[object("zoo.test/v1", "Database", "operated", json!({}))]));
+}
+
 /// Returns the node ports of `SITE` and `STORE`.
 pub(super) fn create(lab: &Lab, shared: &Path) -> [u16; 2] {
+    create_owner(lab);
     let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}});
     let policy = json!({"spec": {"podSelector": {"matchLabels": {"app": VAULT}}}});
     lab.apply(&[
@@ -95,6 +107,7 @@ pub(super) fn delete(lab: &Lab) {
     for (app, _) in all() {
         lab.delete(&workload(lab, app, Path::new("/"))["kind"].as_str().unwrap().to_lowercase(), app);
     }
+    lab.delete("pvc", STORE);
 }
 
 /// The IDs of an application's processes, whatever the masters believe.
