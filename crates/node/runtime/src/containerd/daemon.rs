@@ -40,6 +40,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(60);
 const PING_EVERY: Duration = Duration::from_secs(5);
 /// After this many unanswered pings in a row, containerd counts as frozen. A count ignores a pause of the whole host.
 const FROZEN_AFTER: u32 = 6;
+/// A container that was created this long ago and is not started has no caller left.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(20);
 /// A larger log is moved to `containerd.log.1`.
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
@@ -291,18 +293,12 @@ impl Daemon {
         }
     }
 
-    /// Starts containerd, waits until it is ready, and removes what its predecessor has left.
+    /// Returns when the new containerd is ready.
     async fn start_again(&self) -> Result<(), Error> {
-        let state = self.options.state.clone();
-        let shims = tidy(move || {
-            leftovers::remove_empty_namespaces(&state.join("containerd").join(leftovers::NAMESPACES))?;
-            leftovers::shims(&Daemon::socket(&state))
-        })
-        .await;
+        let dir = self.options.state.join("containerd").join(leftovers::NAMESPACES);
+        tidy(move || leftovers::remove_empty_namespaces(&dir)).await;
         self.spawn()?;
-        self.wait_ready().await?;
-        tidy(move || leftovers::kill_idle(&shims)).await;
-        Ok(())
+        self.wait_ready().await
     }
 
     fn spawn(&self) -> Result<(), Error> {
@@ -370,7 +366,12 @@ impl Daemon {
     pub async fn supervise(self) {
         let (socket, pid_file) = (Daemon::socket(&self.options.state), self.pid_file());
         let layers = self.layers();
-        tokio::join!(self.keep_running(), kill_when_frozen(&socket, &pid_file), layers.keep_synced());
+        tokio::join!(
+            self.keep_running(),
+            kill_when_frozen(&socket, &pid_file),
+            layers.keep_synced(),
+            kill_forgotten(&socket, &pid_file)
+        );
     }
 
     async fn keep_running(mut self) {
@@ -410,6 +411,28 @@ async fn tidy<T: Default + Send + 'static>(work: impl FnOnce() -> std::io::Resul
     let done = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other).flatten();
     done.inspect_err(|error| tracing::warn!(%error, "cannot remove what an earlier containerd has left"))
         .unwrap_or_default()
+}
+
+/// Runs once for this worker, and again for each new containerd.
+async fn kill_forgotten(socket: &Path, pid_file: &Path) {
+    let (mut client, mut checked) = (RuntimeServiceClient::new(channel(socket)), None);
+    let mut responds =
+        async || super::within(PING_EVERY, client.version(VersionRequest { version: "v1".into() })).await.is_ok();
+    loop {
+        let daemon = ProcessId::read(pid_file);
+        if daemon == checked || !responds().await {
+            tokio::time::sleep(PING_EVERY).await;
+            continue;
+        }
+        let path = socket.to_path_buf();
+        let suspects = tidy(move || leftovers::suspects(&path)).await;
+        tokio::time::sleep(FORGOTTEN_AFTER).await;
+        if responds().await && ProcessId::read(pid_file) == daemon {
+            let path = socket.to_path_buf();
+            tidy(move || leftovers::kill_forgotten(&suspects, &path)).await;
+            checked = daemon;
+        }
+    }
 }
 
 /// containerd copies the output of containers, so they block when it hangs. They keep running when it is killed.

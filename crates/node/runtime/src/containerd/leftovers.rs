@@ -1,4 +1,5 @@
-//! Removes the network namespaces and the shims that containerd forgets when it is killed while it starts a pod.
+//! Removes what containerd forgets when it or the worker is killed while a pod starts: a network namespace, a shim, or
+//! the first process of a container that was never started.
 
 use crate::process_id::ProcessId;
 use host_os::processes::Process;
@@ -8,7 +9,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+const EXIT_MAX: Duration = Duration::from_secs(1);
 /// Where containerd mounts them, below its `state`.
 pub(super) const NAMESPACES: &str = "io.containerd.grpc.v1.cri/netns";
 
@@ -41,22 +44,67 @@ pub(super) fn is_shim(command: &[String], socket: &Path) -> bool {
         && words.windows(2).any(|pair| pair[0] == "-address" && Path::new(&pair[1]) == socket)
 }
 
-/// Blocks.
-pub(super) fn shims(socket: &Path) -> io::Result<Vec<ProcessId>> {
-    let all = host_os::processes::all()?.into_iter().map(|process| ProcessId::of(process.id.unsigned_abs()));
-    Ok(all.filter(|process| is_shim(&process.command(), socket)).collect())
+/// Whether a command line is that of an OCI runtime which creates a container of the containerd with this socket. The
+/// container's first process has it too, until it is started.
+fn is_unstarted(command: &[String], socket: &Path) -> bool {
+    let Some(state) = socket.parent() else { return false };
+    command.iter().any(|word| word == "create")
+        && command.windows(2).any(|pair| pair[0] == "--root" && Path::new(&pair[1]).starts_with(state))
 }
 
-/// Kills those of `shims` that have no child process. Call this once CRI is ready, because it has then collected the exit
-/// codes that they held. Blocks.
-pub(super) fn kill_idle(shims: &[ProcessId]) -> io::Result<()> {
-    let parents = BTreeSet::from_iter(host_os::processes::all()?.into_iter().filter_map(Process::parent));
-    for shim in shims.iter().filter(|shim| !parents.contains(&shim.pid) && shim.is_alive()) {
-        tracing::info!(pid = shim.pid, "killing a shim that has no container");
-        // It can have exited meanwhile.
-        kill(Pid::from_raw(shim.pid), Signal::SIGKILL).ok();
+fn identify(pid: i32) -> ProcessId {
+    ProcessId::of(pid.unsigned_abs())
+}
+
+/// Returns once the process is gone, or after `EXIT_MAX`.
+fn kill_now(process: &ProcessId, what: &str) {
+    if process.is_alive() && kill(Pid::from_raw(process.pid), Signal::SIGKILL).is_ok() {
+        tracing::info!(pid = process.pid, "killed {what}");
+        let began = Instant::now();
+        while process.is_alive() && began.elapsed() < EXIT_MAX {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+/// The shims, and the containers that are not started yet. Blocks.
+pub(super) fn suspects(socket: &Path) -> io::Result<Vec<ProcessId>> {
+    let all = host_os::processes::all()?.into_iter().map(|process| identify(process.id));
+    let is_suspect = |command: Vec<String>| is_shim(&command, socket) || is_unstarted(&command, socket);
+    Ok(all.filter(|process| is_suspect(process.command())).collect())
+}
+
+/// Kills those of `suspects` that are still not started, and then the shims without a running child. containerd must
+/// have had time to start the former, and to collect the exit codes from the latter. Blocks.
+pub(super) fn kill_forgotten(suspects: &[ProcessId], socket: &Path) -> io::Result<()> {
+    for process in suspects.iter().filter(|process| is_unstarted(&process.command(), socket)) {
+        kill_now(process, "a container that was never started");
+    }
+    let running = host_os::processes::all()?.into_iter().filter(|process| identify(process.id).is_alive());
+    let parents = BTreeSet::from_iter(running.filter_map(Process::parent));
+    for shim in suspects.iter().filter(|shim| !parents.contains(&shim.pid) && is_shim(&shim.command(), socket)) {
+        kill_now(shim, "a shim without a container");
     }
     Ok(())
+}
+
+/// Frees the cgroup of a pod that has no sandbox. Blocks.
+pub(super) fn kill_unstarted_in(group: &str, socket: &Path) {
+    let all = crate::cgroup::processes(group).into_iter().map(identify);
+    for process in all.filter(|process| is_unstarted(&process.command(), socket)) {
+        kill_now(&process, "a container that was never started");
+    }
+}
+
+/// Kills a sandbox whose shim does not respond, and that shim unless it has other containers. containerd cleans up after
+/// a shim that has died. Blocks.
+pub(super) fn kill_sandbox(group: &str, socket: &Path) -> io::Result<()> {
+    let pids = crate::cgroup::processes(group);
+    let shims = Vec::from_iter(pids.iter().filter_map(|pid| Process { id: *pid }.parent()).map(identify));
+    for pid in pids {
+        kill_now(&identify(pid), "a sandbox that containerd does not stop");
+    }
+    kill_forgotten(&shims, socket)
 }
 
 #[cfg(test)]
@@ -87,18 +135,29 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shim_without_a_child_is_killed() {
+    fn only_an_unstarted_container_and_a_shim_without_a_child_are_killed() {
         use std::io::Read;
+        use std::os::unix::process::CommandExt;
         use std::process::{Command, Stdio};
-        let start = |script: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("containerd.sock");
+        let start = |program: &str, script: &str, words: [&str; 2], path: &Path| {
             let mut command = Command::new("sh");
-            let mut shim = command.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-            shim.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-            shim
+            command.arg0(program).args(["-c", script]).args(words).arg(path);
+            let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            process.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            process
         };
-        let mut shims = [start("echo; read line; exit 0"), start("(echo; read line); exit 0")];
-        kill_idle(&shims.each_ref().map(|shim| ProcessId::of(shim.id()))).unwrap();
+        let (alone, with_child) = ("echo; read line; exit 0", "(echo; read line); exit 0");
+        let mut all = [
+            start("containerd-shim", alone, ["", "-address"], &socket),
+            start("containerd-shim", with_child, ["", "-address"], &socket),
+            start("containerd-shim", alone, ["", "-address"], Path::new("/another.sock")),
+            start("crun", alone, ["create", "--root"], &dir.path().join("crun")),
+            start("crun", alone, ["exec", "--root"], &dir.path().join("crun")),
+        ];
+        kill_forgotten(&suspects(&socket).unwrap(), &socket).unwrap();
         // Waiting closes their input.
-        assert_eq!(shims.each_mut().map(|shim| shim.wait().unwrap().success()), [false, true]);
+        assert_eq!(all.each_mut().map(|process| process.wait().unwrap().success()), [false, true, true, false, true]);
     }
 }

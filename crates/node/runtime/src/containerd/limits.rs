@@ -50,9 +50,15 @@ impl ContainerdRuntime {
     }
 
     pub(super) async fn remove_cgroup(&self, group: String) {
-        if group != self.options.cgroup_parent
-            && let Err(error) = off_thread(move || cgroup_tree::remove(&group)).await
-        {
+        if group == self.options.cgroup_parent {
+            return;
+        }
+        let socket = self.options.socket.clone();
+        let remove = move || {
+            super::leftovers::kill_unstarted_in(&group, &socket);
+            cgroup_tree::remove(&group)
+        };
+        if let Err(error) = off_thread(remove).await {
             tracing::warn!(%error, "failed to remove the cgroup of a pod");
         }
     }

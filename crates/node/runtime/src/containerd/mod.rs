@@ -388,6 +388,16 @@ impl ContainerdRuntime {
         Ok(())
     }
 
+    /// Lets the next attempt to stop a sandbox succeed, if its shim hangs.
+    async fn kill_sandbox(&self, id: &str) -> Result<(), Error> {
+        let known = self.sandboxes_where(Some(cri::PodSandboxFilter { id: id.into(), ..Default::default() })).await?;
+        let uid = known.iter().find(|sandbox| sandbox.id == id).and_then(|sandbox| sandbox.labels.get(POD_UID));
+        let Some(group) = uid.and_then(|uid| self.cgroup(uid, id)) else { return Ok(()) };
+        let socket = self.options.socket.clone();
+        let kill = move || leftovers::kill_sandbox(&group, &socket).map_err(Error::io("listing", Path::new("/proc")));
+        limits::off_thread(kill).await
+    }
+
     fn namespace_of(&self, id: &str) -> String {
         self.namespaces.lock().get(id).cloned().unwrap_or_default()
     }
@@ -520,7 +530,11 @@ impl Runtime for ContainerdRuntime {
     async fn stop_sandbox(&self, id: &str) -> Result<(), Error> {
         let call = request(cri::StopPodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         let stop = async { within(SLOW, self.client().stop_pod_sandbox(call)).await };
-        gone_is_fine(self.stops.in_turn(&self.namespace_of(id), Duration::ZERO, stop).await.map(drop))
+        let stopped = self.stops.in_turn(&self.namespace_of(id), Duration::ZERO, stop).await;
+        if stopped.as_ref().is_err_and(|status| [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code())) {
+            self.kill_sandbox(id).await?;
+        }
+        gone_is_fine(stopped.map(drop))
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
