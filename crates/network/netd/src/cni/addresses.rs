@@ -35,6 +35,8 @@ impl Addresses {
             // A power failure can leave a file without its contents. It has also ended the sandbox.
             if let Some(sandbox) = text.lines().next().filter(|line| !line.starts_with('\0')) {
                 holders.insert(address, sandbox.into());
+            } else {
+                std::fs::remove_file(entry.path())?;
             }
         }
         Ok(Addresses { dir, holders })
@@ -90,6 +92,7 @@ mod tests {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         let (mut addresses, subnet) = (Addresses::load(dir.path().into()).unwrap(), "10.0.0.0/29".parse().unwrap());
+        assert!(!dir.path().join("10.0.0.5").exists());
         let taken = ["a", "b", "c", "d"].map(|sandbox| addresses.reserve(sandbox, 0, subnet).unwrap().to_string());
         assert_eq!(taken, ["10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.2"]);
         assert!(addresses.reserve("e", 0, subnet).unwrap_err().to_string().contains("10.0.0.0/29"));

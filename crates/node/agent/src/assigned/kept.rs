@@ -10,6 +10,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The extension of a file that cannot be read. It stays as long as its pod.
+const DAMAGED: &str = "json.damaged";
+
 /// All that an earlier worker here kept.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Kept {
@@ -89,10 +92,14 @@ pub(crate) fn put(dir: &Path, assignment: &Assignment, keys: &Keyring) -> io::Re
 
 /// Keeps nothing of a pod any more.
 pub(crate) fn remove(dir: &Path, uid: &str) -> io::Result<()> {
-    match std::fs::remove_file(file_of(dir, uid)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+    let path = file_of(dir, uid);
+    for path in [path.with_extension(DAMAGED), path] {
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
     }
+    Ok(())
 }
 
 /// Reads what was kept. A damaged file is put aside; the others count.
@@ -140,7 +147,7 @@ fn read_file(
         },
     };
     read.map(Some).map_err(|why| {
-        let aside = path.with_extension("json.damaged");
+        let aside = path.with_extension(DAMAGED);
         match std::fs::rename(path, &aside) {
             Ok(()) => format!("{why}; the file was moved to {}", aside.display()),
             Err(error) => format!("{}: {why}; failed to rename the file: {error}", path.display()),
@@ -202,6 +209,8 @@ mod tests {
             assert_eq!(kept.assignments, [of("a")], "{damaged}");
             assert!(kept.damaged.len() == 1 && kept.damaged[0].ends_with("b.json.damaged"), "{:?}", kept.damaged);
             assert_eq!(read(dir.path()).damaged, Vec::<String>::new(), "only once");
+            remove(dir.path(), "b").unwrap();
+            assert!(!file_of(dir.path(), "b").with_extension(DAMAGED).exists());
         }
     }
 
