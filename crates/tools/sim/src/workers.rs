@@ -57,6 +57,8 @@ struct Worker {
     lost_power: bool,
     /// Sends true when the boot ends; `None` while it is down.
     life: Option<watch::Sender<bool>>,
+    /// When a master last received a message that the worker had sent on a connection that it has given up.
+    heard_late: Option<Instant>,
 }
 
 pub(crate) fn label(worker: usize) -> String {
@@ -93,13 +95,24 @@ impl Workers {
     pub(crate) fn new(mix: &Mix, rng: &mut Rng, cluster: Weak<Cluster>) -> Workers {
         let worker = |_| {
             let skew_ms = either_way(rng, mix.skew_ms_max);
-            Mutex::new(Worker { machine: Arc::default(), n_boots: 0, skew_ms, lost_power: false, life: None })
+            Mutex::new(Worker {
+                machine: Arc::default(),
+                n_boots: 0,
+                skew_ms,
+                lost_power: false,
+                life: None,
+                heard_late: None,
+            })
         };
         Workers { cluster, workers: (0..mix.n_workers).map(worker).collect(), started: Instant::now() }
     }
 
     pub(crate) fn len(&self) -> usize {
         self.workers.len()
+    }
+
+    pub(crate) fn heard_late(&self, worker: usize) -> Option<Instant> {
+        self.workers[worker].lock().heard_late
     }
 
     /// By the clock of a worker's machine.
@@ -422,6 +435,7 @@ impl Wire {
     /// A master's session takes a message in.
     fn taken(&self, up: Up) -> pb::FromWorker {
         if up.is_late {
+            self.cluster.workers.workers[self.worker].lock().heard_late = Some(Instant::now());
             let (what, _) = up_name(&up.message);
             self.cluster.trace.note(format_args!("{}>{} late {what}", label(self.worker), self.master));
         }

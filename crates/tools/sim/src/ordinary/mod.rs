@@ -12,6 +12,7 @@ use crate::mix::{Mix, pick};
 use crate::{Options, Report, workers};
 use checks::Running;
 use events::{Event, Kind};
+use objects::Revision;
 use raft_node::Profile;
 use state::View;
 use std::collections::BTreeSet;
@@ -35,8 +36,16 @@ fn newest_view(cluster: &Cluster) -> Option<View> {
 }
 
 /// What must hold while an event lasts. Each text starts with the name of its invariant.
-fn wrong_during(cluster: &Cluster, event: &Event, elapsed: Duration, before: &[Running]) -> Vec<String> {
-    let (now, view, mut wrong) = (checks::running(cluster), newest_view(cluster), Vec::new());
+fn wrong_during(
+    cluster: &Cluster,
+    event: &Event,
+    elapsed: Duration,
+    before: &[Running],
+    since: Option<Revision>,
+) -> Vec<String> {
+    // A master that replays its log passes through older states, and sends none of them to a worker.
+    let view = newest_view(cluster).filter(|view| Some(view.revision()) >= since);
+    let (now, mut wrong) = (checks::running(cluster), Vec::new());
     if let Some(view) = &view {
         wrong.extend(
             checks::unserved(before, &now, view).iter().map(|app| format!("served: {app} runs, and gets no requests")),
@@ -45,6 +54,8 @@ fn wrong_during(cluster: &Cluster, event: &Event, elapsed: Duration, before: &[R
     if let (Some(victim), Some(view)) = (event.lone_victim(), &view)
         && cluster.workers.len() > 1
         && elapsed > REPLACED_WITHIN
+        // The network can deliver a heartbeat seconds after the cut, and the silence starts only then.
+        && cluster.workers.heard_late(victim).is_none_or(|at| at.elapsed() > REPLACED_WITHIN)
     {
         let elsewhere = Vec::from_iter(now.iter().filter(|one| one.worker != victim).cloned());
         let missing = checks::incomplete(&elsewhere, view, |app| app.nature == Nature::Stateless);
@@ -102,11 +113,12 @@ fn unsettled(cluster: &Cluster, view: &View) -> Option<String> {
 /// Returns what was wrong.
 async fn suffer(cluster: &Arc<Cluster>, event: &Event) -> BTreeSet<String> {
     let (before, began, mut wrong) = (checks::running(cluster), Instant::now(), BTreeSet::new());
+    let since = newest_view(cluster).map(|view| view.revision());
     cluster.trace.note(format_args!("{event:?}"));
     let watch = async {
         loop {
             sleep(POLL).await;
-            wrong.extend(wrong_during(cluster, event, began.elapsed(), &before));
+            wrong.extend(wrong_during(cluster, event, began.elapsed(), &before, since));
         }
     };
     tokio::select! {
@@ -130,7 +142,7 @@ async fn suffer(cluster: &Arc<Cluster>, event: &Event) -> BTreeSet<String> {
     let ended = Instant::now();
     while ended.elapsed() < aftermath.length {
         sleep(POLL).await;
-        wrong.extend(wrong_during(cluster, &aftermath, ended.elapsed(), &spared));
+        wrong.extend(wrong_during(cluster, &aftermath, ended.elapsed(), &spared, since));
     }
     wrong.extend(recover(cluster, |app| app.nature != Nature::Mortal).await.err());
     wrong.extend(checks::disturbed(&spared, &checks::running(cluster)).iter().map(|what| format!("kept: {what}")));
