@@ -137,6 +137,15 @@ pub fn processes(parent: &str) -> Vec<i32> {
     pids.into_iter().collect()
 }
 
+/// Thaws a group of version 1, if it exists. In that version, a frozen process does not even act on SIGKILL.
+pub(crate) fn thaw_v1(group: &str) -> Result<(), crate::Error> {
+    let path = root().join("freezer").join(group.trim_start_matches('/')).join("freezer.state");
+    match std::fs::write(&path, "THAWED") {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        written => written.map_err(crate::Error::io("writing", &path)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,5 +161,24 @@ mod tests {
         assert_eq!(layout(dir.path()), Layout::Hybrid);
         std::fs::write(dir.path().join("cgroup.controllers"), "cpu memory").unwrap();
         assert_eq!(layout(dir.path()), Layout::V2);
+    }
+
+    #[test]
+    fn a_frozen_process_dies_once_it_is_thawed() {
+        let group = format!("/balsa-test-thaw-{}", std::process::id());
+        thaw_v1(&group).unwrap();
+        let dir = root().join("freezer").join(&group[1..]);
+        // Version 2 has no such tree, and only root can create a group.
+        if std::fs::create_dir(&dir).is_err() {
+            return;
+        }
+        let mut process = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        std::fs::write(dir.join("cgroup.procs"), process.id().to_string()).unwrap();
+        std::fs::write(dir.join("freezer.state"), "FROZEN").unwrap();
+        process.kill().unwrap();
+        thaw_v1(&group).unwrap();
+        assert_eq!(std::fs::read_to_string(dir.join("freezer.state")).unwrap(), "THAWED\n");
+        process.wait().unwrap();
+        std::fs::remove_dir(dir).unwrap();
     }
 }

@@ -96,17 +96,6 @@ pub(super) fn kill_unstarted_in(group: &str, socket: &Path) {
     }
 }
 
-/// Kills a sandbox whose shim does not respond, and that shim unless it has other containers. containerd cleans up after
-/// a shim that has died. Blocks.
-pub(super) fn kill_sandbox(group: &str, socket: &Path) -> io::Result<()> {
-    let pids = crate::cgroup::processes(group);
-    let shims = Vec::from_iter(pids.iter().filter_map(|pid| Process { id: *pid }.parent()).map(identify));
-    for pid in pids {
-        kill_now(&identify(pid), "a sandbox that containerd does not stop");
-    }
-    kill_forgotten(&shims, socket)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

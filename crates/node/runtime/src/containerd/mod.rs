@@ -388,14 +388,14 @@ impl ContainerdRuntime {
         Ok(())
     }
 
-    /// Lets the next attempt to stop a sandbox succeed, if its shim hangs.
-    async fn kill_sandbox(&self, id: &str) -> Result<(), Error> {
-        let known = self.sandboxes_where(Some(cri::PodSandboxFilter { id: id.into(), ..Default::default() })).await?;
-        let uid = known.iter().find(|sandbox| sandbox.id == id).and_then(|sandbox| sandbox.labels.get(POD_UID));
-        let Some(group) = uid.and_then(|uid| self.cgroup(uid, id)) else { return Ok(()) };
-        let socket = self.options.socket.clone();
-        let kill = move || leftovers::kill_sandbox(&group, &socket).map_err(Error::io("listing", Path::new("/proc")));
-        limits::off_thread(kill).await
+    /// The result of a stop. An OCI runtime freezes a container while it kills its processes, and leaves it frozen if it is
+    /// killed itself. So after a timeout the container is thawed, for the next attempt.
+    async fn stopped<T>(&self, id: &str, result: Result<T, Status>) -> Result<(), Error> {
+        if result.as_ref().is_err_and(|status| [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code())) {
+            let groups = Vec::from_iter(self.cgroups.lock().values().map(|pod| cgroup_tree::container(pod, bare(id))));
+            limits::off_thread(move || groups.iter().try_for_each(|group| crate::cgroup::thaw_v1(group))).await?;
+        }
+        gone_is_fine(result.map(drop))
     }
 
     fn namespace_of(&self, id: &str) -> String {
@@ -530,11 +530,7 @@ impl Runtime for ContainerdRuntime {
     async fn stop_sandbox(&self, id: &str) -> Result<(), Error> {
         let call = request(cri::StopPodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         let stop = async { within(SLOW, self.client().stop_pod_sandbox(call)).await };
-        let stopped = self.stops.in_turn(&self.namespace_of(id), Duration::ZERO, stop).await;
-        if stopped.as_ref().is_err_and(|status| [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code())) {
-            self.kill_sandbox(id).await?;
-        }
-        gone_is_fine(stopped.map(drop))
+        self.stopped(id, self.stops.in_turn(&self.namespace_of(id), Duration::ZERO, stop).await).await
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
@@ -737,7 +733,7 @@ impl Runtime for ContainerdRuntime {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let call = request(cri::StopContainerRequest { container_id: bare(id).into(), timeout }, deadline);
         let stop = async { within(deadline, self.client().stop_container(call)).await };
-        gone_is_fine(self.stops.in_turn(&self.namespace_of(id), grace, stop).await.map(drop))
+        self.stopped(id, self.stops.in_turn(&self.namespace_of(id), grace, stop).await).await
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), Error> {
