@@ -95,5 +95,5 @@ fn workloads_survive_failures_and_rollouts_undo_themselves() {
     database::committed_rows_survive(&cluster);
     partitions::an_ordinal_never_has_two_live_pods(&cluster);
     jobs::counts_are_exact_across_leader_kills(&cluster);
-    nodes::disk_pressure_evicts_pods(&cluster);
+    nodes::disk_pressure_spares_idle_pods(&cluster);
 }

@@ -25,8 +25,8 @@ pub(super) fn storage_limits_are_enforced(cluster: &Cluster) {
     cluster.ok(&["delete", "pod", "within", "beyond"]);
 }
 
-/// No disk meets a threshold of 99.99%, so every pod but a critical one is evicted.
-pub(super) fn disk_pressure_evicts_pods(cluster: &Cluster) {
+/// No disk meets a threshold of 99.99%, and no eviction would change that. `network::events` covers a pod that fills the disk.
+pub(super) fn disk_pressure_spares_idle_pods(cluster: &Cluster) {
     for (name, class) in [("ordinary", ""), ("critical", "system-node-critical")] {
         let mut pod = writer(2);
         (pod["spec"]["nodeName"], pod["spec"]["priorityClassName"]) = ("worker-2".into(), class.into());
@@ -37,11 +37,14 @@ pub(super) fn disk_pressure_evicts_pods(cluster: &Cluster) {
     std::fs::write(&config, std::fs::read_to_string(&config).unwrap().replace("256Mi", "99.99%")).unwrap();
     cluster.dev(&["kill", "worker-2"]);
     cluster.dev(&["start", "worker-2"]);
-    assert!(evicted(cluster, "ordinary").starts_with("The node was low on resource: ephemeral-storage"));
     eventually("the taint", || {
         cluster.object_if("node", "worker-2", |node| {
             node["spec"]["taints"].to_string().contains("node.kubernetes.io/disk-pressure")
         })
     });
-    assert_eq!(cluster.object("pod", "critical")["status"]["phase"], "Running");
+    // The worker measures once per second, and decides from the second measurement on.
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    for name in ["ordinary", "critical"] {
+        assert_eq!(cluster.object("pod", name)["status"]["phase"], "Running", "{name}");
+    }
 }
