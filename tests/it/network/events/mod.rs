@@ -135,7 +135,9 @@ impl Run<'_> {
                 let is_reachable = app == zoo::SITE || !(is_hit(app) && event.takes_the_host());
                 let watch =
                     |host| scope.spawn(move || self.watch_requests(app, self.at(host, port), outage_max(event)));
-                watchers.extend(entry.filter(|_| is_reachable).map(watch));
+                if is_reachable {
+                    watchers.extend(entry.map(watch));
+                }
             }
             let happened = scope.spawn(|| event.happen(lab)).join();
             std::thread::sleep(AFTERMATH);
