@@ -183,41 +183,37 @@ impl Twin {
     /// ask again.
     pub fn seed(self) -> u64 {
         match self {
-            Twin::Namesake => 67,
-            Twin::Seizing => 15,
-            Twin::Masking => 76,
-            Twin::Impatient => 26,
             Twin::Unfenced => 32,
-            Twin::Careless => 27,
-            Twin::Unsociable => 9,
-            Twin::Forgetful => 3,
-            Twin::Undead | Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
-            Twin::ForgettingWatch => 2,
-            Twin::Evicting => 11,
-            Twin::Lingering => 9,
-            Twin::Withdrawing => 2,
-            Twin::Resuming => 1,
-            Twin::Forcing => 11,
+            Twin::Namesake => 27,
+            Twin::Seizing => 26,
+            Twin::Masking | Twin::Impatient => 15,
+            Twin::Evicting | Twin::Forcing => 11,
+            Twin::Crowding | Twin::Lingering => 9,
+            Twin::Careless | Twin::Unsociable => 8,
+            Twin::DeafWatch => 4,
+            Twin::Forgetful | Twin::Silent | Twin::Undead | Twin::HastyWatch => 3,
+            Twin::BareWatch | Twin::ForgettingWatch | Twin::Withdrawing => 2,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling
             | Twin::StaleRead
+            | Twin::LostUpdate
             | Twin::SkippingWatch
             | Twin::Doubling
             | Twin::Forgotten
             | Twin::Blind
             | Twin::Rebinding
+            | Twin::Unclaimed
             | Twin::SwappingWatch
             | Twin::RepeatingWatch
             | Twin::TornWatch
             | Twin::LeapingWatch
-            | Twin::Unclaimed
-            | Twin::HastyWatch
+            | Twin::LateWatch
             | Twin::LeakyWatch
-            | Twin::BareWatch
             | Twin::MistakenWatch
+            | Twin::Restless
             | Twin::Unguarded
-            | Twin::Restless => 1,
+            | Twin::Resuming => 1,
         }
     }
 
