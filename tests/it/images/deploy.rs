@@ -176,10 +176,12 @@ fn a_pod_on_a_lost_node_holds_up_no_job(project: &Project) {
     deploy(9_998);
     let (_, node, _) = project.cluster.running().into_iter().find(|(name, ..)| name.starts_with("job-")).unwrap();
     project.cluster.dev(&["kill", &node]);
-    eventually("the replacement", || {
-        project.cluster.running().iter().any(|(name, other, _)| name.starts_with("job-") && *other != node)
+    // The Job keeps its pod there for 300 s.
+    eventually("the node's taint", || {
+        project.cluster.object("node", &node)["spec"]["taints"].to_string().contains("node.kubernetes.io/unreachable")
     });
     assert!(deploy(9_999).contains("job is ready"));
+    assert!(project.cluster.running().iter().any(|(name, other, _)| name.starts_with("job-") && *other != node));
 }
 
 #[test]
