@@ -1,6 +1,7 @@
 //! What several groups of crates need of the operating system: replacing a file, starting a helper process, and listing
-//! processes.
+//! processes and sockets.
 
 pub mod files;
 pub mod helpers;
 pub mod processes;
+pub mod sockets;

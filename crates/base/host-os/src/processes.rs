@@ -41,6 +41,11 @@ impl Process {
         procfs::process::Process::new(self.id).and_then(|process| process.stat()).ok().map(|stat| stat.ppid)
     }
 
+    /// The bytes that it has written to storage, with the children that it has waited for. `None` once it has exited.
+    pub fn bytes_written(self) -> Option<u64> {
+        procfs::process::Process::new(self.id).and_then(|process| process.io()).ok().map(|counts| counts.write_bytes)
+    }
+
     /// Its arguments, each followed by a space.
     pub fn command_line(self) -> String {
         self.read("cmdline").replace('\0', " ")
@@ -66,6 +71,7 @@ mod tests {
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = Process { id: child.id().try_into().unwrap() };
         assert!(all().unwrap().contains(&process));
+        assert!(process.bytes_written().is_some());
         assert_eq!(process.command_line(), "sh -c echo; read line ");
         assert!(process.has_variable("MARK=a b") && !process.has_variable("MARK=a"));
 

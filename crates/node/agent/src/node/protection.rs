@@ -7,6 +7,7 @@ use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
 use crate::{assigned::paths, volumes::claims, volumes::usage};
 use crate::{images, logs};
+use host_os::processes::Process;
 use objects::views::{Pod, Volume};
 use objects::{Event, Value};
 use podlife::full_disk::Shortage;
@@ -172,13 +173,9 @@ async fn measure(state: &State, scope: Scope, resource: Resource) -> Vec<(Value,
     crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
 }
 
-/// A process's count includes the children that it has waited for.
 fn bytes_written(group: &str) -> i64 {
-    let of_process = |pid: i32| {
-        let counts = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        counts.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse::<i64>().ok()
-    };
-    cgroup::processes(group).into_iter().filter_map(of_process).fold(0, i64::saturating_add)
+    let counts = cgroup::processes(group).into_iter().filter_map(|id| Process { id }.bytes_written());
+    i64::try_from(counts.fold(0, u64::saturating_add)).unwrap_or(i64::MAX)
 }
 
 /// What all local volumes hold, also those that no pod uses.
