@@ -23,6 +23,7 @@ mod kubectl;
 mod lab;
 mod layouts;
 mod load_balancers;
+mod missing_rules;
 mod outages;
 mod pods;
 mod policies;
@@ -69,6 +70,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
         tenants::unapplied_restrictions_close_an_ingress,
         tenants::a_large_policy_is_enforced,
         tenants::a_pod_cannot_send_from_another_address,
+        tenants::a_pod_cannot_advertise_another_address,
         pods::service_variables,
         pods::grpc_probes,
         pods::sidecars,
@@ -89,6 +91,8 @@ const RECOVERIES: &[&[Scenario]] = &[
     scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],
     scenarios![outages::masters_down],
+    scenarios![missing_rules::an_isolated_pod_sends_nothing],
+    scenarios![missing_rules::the_host_stops_filtering_its_bridges],
     scenarios![outages::session_affinity_outlasts_a_restart],
     scenarios![outages::pool_address_leaves_a_dead_link],
     // Last, because it does not restore the workers' addresses.

@@ -115,3 +115,28 @@ pub(super) fn a_pod_cannot_send_from_another_address(lab: &Lab) {
         format!("ip link set eth0 address 02:00:00:00:00:01; ping -c 2 -W 2 {witness} | grep -o '. packets received'");
     assert_eq!(lab.exec("forger", &script).trim(), "0 packets received", "with another MAC address");
 }
+
+pub(super) fn a_pod_cannot_advertise_another_address(lab: &Lab) {
+    use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sockopt};
+    use std::net::{IpAddr, SocketAddrV6};
+    use std::os::fd::AsRawFd;
+    lab.start(&[lab.pod("advertiser", 2, json!({})), lab.pod("listener", 2, json!({}))]);
+    let address = |pod| match Family::V6.pick(&lab.pod_ips(pod)) {
+        IpAddr::V6(address) => address,
+        IpAddr::V4(_) => unreachable!(),
+    };
+    let open = || socket::socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6);
+    let raw = lab.in_pod("advertiser").enter(open).unwrap();
+    socket::setsockopt(&raw, sockopt::Ipv6Ttl, &255).unwrap();
+    let listener = SockaddrIn6::from(SocketAddrV6::new(address("listener"), 0, 0, 0));
+    // The listener knows both pods, and gets an advertisement for each that overrides the MAC address.
+    let believes = |pod| {
+        let target = address(pod);
+        eventually("a neighbor entry", || lab.exec("listener", &format!("ping -c 1 {target}; true")).contains("ttl="));
+        let message = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &target.octets(), &[2, 1, 2, 0, 0, 0, 0, 9]].concat();
+        socket::sendto(raw.as_raw_fd(), &message, &listener, MsgFlags::empty()).unwrap();
+        lab.exec("listener", &format!("sleep 0.5; ip -6 neigh show to {target}")).contains("02:00:00:00:00:09")
+    };
+    assert!(!believes("web-2"), "another pod's address");
+    assert!(believes("advertiser"), "the pod's own address");
+}

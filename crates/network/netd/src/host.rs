@@ -155,7 +155,8 @@ async fn bridge(host: &Host, links: &[Link]) -> Result<(), Error> {
     // With an explicit MAC address the bridge does not adopt that of a pod's interface.
     let create = format!("link add {BRIDGE} address {} type bridge", mac(&format!("{:?}", host.pod_cidrs)));
     let mut lines = Vec::from_iter((!has_interface(BRIDGE)).then_some(create));
-    lines.push(format!("link set {BRIDGE} up"));
+    // The host-wide settings can be reset at any time, such as by `sysctl --system` on a host with virtual machines.
+    lines.push(format!("link set {BRIDGE} up type bridge nf_call_iptables 1 nf_call_ip6tables 1"));
     lines.extend(gateway_commands(host, links));
     // The address must never be chosen as the source of the node's own connections.
     lines.extend(host.dns.map(|dns| match dns {

@@ -5,6 +5,7 @@
 
 mod affinity;
 mod announce;
+mod bpf;
 mod checksum;
 mod claims;
 pub mod cni;
@@ -108,6 +109,7 @@ pub struct Daemon {
     stamps: stamps::Stamps,
     rule_watch: rule_watch::RuleWatch,
     isolation: isolation::Isolation,
+    limits: isolation::Limits,
     settings: edge::Settings,
     /// `None` before the first update, and after the edge process has failed.
     edge: Option<edge::Link>,
@@ -142,6 +144,7 @@ impl Daemon {
             },
             edge: None,
             encryption: encryption::Encryption::new(report, &options.run_dir),
+            limits: isolation::Limits { covers_bridge: options.bridge_is_filtered, ..Default::default() },
             options,
             node,
             planner: Planner::default(),
@@ -293,6 +296,7 @@ impl Daemon {
         if self.host_is_stale {
             self.host = netplan::host::plan(cluster, &self.node, &self.links);
             self.encryption.plan(cluster, &self.node, &self.links, &self.masters, &mut self.host);
+            self.limits.destinations = self.encrypted_destinations(cluster);
             self.settings.dns = self.host.dns;
             self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
             self.settings.stub_domains = cluster.settings.stub_domains.clone();
@@ -315,6 +319,16 @@ impl Daemon {
             suspects: self.settings.suspects.clone(),
         };
         Update { diff: self.planner.update(cluster, &local, dirty), revision }
+    }
+
+    /// Where a pod's packet can go without nftables and not be plain text on the network. `None` if plain text is allowed.
+    fn encrypted_destinations(&self, cluster: &Cluster) -> Option<Vec<ipnet::IpNet>> {
+        let rules = self.encryption.rules.as_ref()?;
+        if rules.phase != mesh::Phase::Enforced || !self.limits.covers_bridge {
+            return None;
+        }
+        let on_this_host = rules.own.iter().chain(&self.host.dns).map(|address| ipnet::IpNet::from(*address));
+        Some(cluster.settings.pod_cidrs.iter().copied().chain(on_this_host).collect())
     }
 
     /// Applies an update. After an error the rules are not in effect, and the next call replaces them all.
@@ -354,8 +368,8 @@ impl Daemon {
             true => (self.whole_script().await, self.planner.all_udp()),
             false => (nft::script(&diff.rules), diff.udp),
         };
-        let isolated = self.planner.isolated();
-        let script = script + &self.isolation.prepare(&isolated, is_whole).await;
+        self.limits.isolated = self.planner.isolated();
+        let script = script + &self.isolation.prepare(&self.limits, is_whole).await;
         if !script.is_empty() {
             let applied = command::run("nft", &["-f", "-"], &(script + &self.stamps.next(is_whole))).await;
             if applied.is_err() && !is_whole {
@@ -367,12 +381,12 @@ impl Daemon {
         }
         self.rules_are_stale = false;
         if is_whole {
-            let isolated = isolated.clone();
+            let isolated = self.limits.isolated.clone();
             let forgotten = tokio::task::spawn_blocking(move || stranded::forget_unchecked(&isolated)).await;
             let forgotten = forgotten.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
             self.problems.extend(forgotten.map_err(failed("delete the flows that began without the rules")).err());
         }
-        self.problems.extend(self.isolation.complete(&isolated, self.host_is_stale).await.err());
+        self.problems.extend(self.isolation.complete(&self.limits, self.host_is_stale).await.err());
         self.forget_flows(udp).await;
         self.free_stranded().await;
         if take(&mut self.host_is_stale) {
@@ -458,6 +472,6 @@ pub(crate) fn apply_changes<K: Ord, V, T>(
 
 /// Empties the worker's nftables tables, so that this host serves no address or port of a Service.
 pub async fn clear_rules() -> Result<(), Error> {
-    let script = nft::reset() + &isolation::Isolation::default().prepare(&BTreeSet::new(), true).await;
+    let script = nft::reset() + &isolation::Isolation::default().prepare(&isolation::Limits::default(), true).await;
     command::run("nft", &["-f", "-"], &script).await.map(drop)
 }

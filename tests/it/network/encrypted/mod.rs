@@ -6,7 +6,7 @@ mod switch;
 
 use super::lab::{Lab, items};
 use super::probe::{Client, echo};
-use super::{Scenario, fixture, ingress, policies, run, services};
+use super::{Scenario, fixture, ingress, missing_rules, policies, run, services};
 use crate::cluster::Cluster;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, setsockopt, socket, sockopt};
 use serde_json::Value;
@@ -51,6 +51,7 @@ fn after_an_upgrade() {
         ],
         scenarios![switch::ipv6_and_a_workers_relay_carry_the_tunnel],
         scenarios![switch::tunnels_need_neither_masters_nor_workers],
+        scenarios![missing_rules::no_pod_sends_plain_text],
         scenarios![switch::forged_plain_and_revoked_senders_reach_no_pod],
     ];
     run(NAME, STAGES, || {
@@ -69,7 +70,7 @@ fn during_an_upgrade_exclusive() {
 }
 
 /// The frames that cross the switch during `work`.
-fn capture(lab: &Lab, work: impl FnOnce()) -> Vec<Vec<u8>> {
+pub(super) fn capture(lab: &Lab, work: impl FnOnce()) -> Vec<Vec<u8>> {
     let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll).unwrap();
     let (socket, mut buffer) = (lab.on_member("switch").enter(open), vec![0; 1 << 17]);
     setsockopt(&socket, sockopt::RcvBufForce, &(256 << 20)).unwrap();

@@ -1,91 +1,93 @@
 //! Drops what a pod sends from an address that is not its own, because NetworkPolicy identifies a pod by its address. With
-//! a neighbour's MAC address as its source, a pod would make the bridge send it that neighbour's packets.
+//! a neighbour's MAC address as its source, or by advertising a neighbour's IP address, a pod would receive that neighbour's
+//! packets.
 //!
 //! The check is a classic BPF filter on the pod's bridge port, and disappears with the port. See tc-bpf(8).
 
+use crate::bpf::{Action, ETHER_TYPE, Field, ICMPV6, IPV6_NEXT_HEADER, Program, Side, Test, has_address, is_ipv6};
 use futures::StreamExt;
-use ipnet::IpNet;
-use nix::libc::{self, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+use ipnet::{IpNet, Ipv6Net};
+use nix::libc;
 use rtnetlink::Handle;
 use rtnetlink::packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::{
     TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
 };
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 // From linux/rtnetlink.h, linux/pkt_sched.h and linux/pkt_cls.h.
 const TCA_EGRESS_BLOCK: u16 = 14;
 const TC_H_MIN_INGRESS: u16 = 0xfff2;
 const TCA_BPF_OPS_LEN: u16 = 4;
 const TCA_BPF_OPS: u16 = 5;
-const TC_ACT_OK: u32 = 0;
-const TC_ACT_SHOT: u32 = 2;
 
 // Offsets in an Ethernet frame.
 const ETHER_SOURCE: u32 = 6;
-const ETHER_TYPE: u32 = 12;
-const IPV4_SOURCE: u32 = 26;
 const ARP_SENDER: u32 = 28;
-const IPV6_NEXT_HEADER: u32 = 20;
-const IPV6_SOURCE: u32 = 22;
+const IPV6_HOP_LIMIT: u32 = 21;
 const IPV6_PAYLOAD: u32 = 54;
+const ADVERTISED_ADDRESS: u32 = IPV6_PAYLOAD + 8;
 
-const ICMPV6: u32 = 58;
 const HOP_BY_HOP: u32 = 0;
+/// Hop-by-hop options, routing, fragment, authentication and destination options.
+const EXTENSION_HEADERS: [u32; 5] = [HOP_BY_HOP, 43, 44, 51, 60];
+/// A receiver ignores neighbour discovery with any other hop limit (RFC 4861).
+const DISCOVERY_HOP_LIMIT: u32 = 255;
 const NEIGHBOUR_SOLICITATION: u32 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u32 = 136;
 const LISTENER_REPORT: u32 = 143;
+const LINK_LOCAL: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 16));
 
-/// The size of a field as BPF names it, its offset, and the value that it must have.
-type Field = (u32, u32, u32);
+type Rule = (Vec<Test>, Action);
 
-/// A frame passes if it has all fields of one pattern.
-fn patterns(address: IpAddr) -> Vec<Vec<Field>> {
-    let ether_type = |ty: libc::c_int| (BPF_H, ETHER_TYPE, ty.cast_unsigned());
-    match address {
-        IpAddr::V4(own) => vec![
-            vec![ether_type(libc::ETH_P_IP), (BPF_W, IPV4_SOURCE, own.to_bits())],
-            vec![ether_type(libc::ETH_P_ARP), (BPF_W, ARP_SENDER, own.to_bits())],
-        ],
-        IpAddr::V6(own) => {
-            let ipv6 = ether_type(libc::ETH_P_IPV6);
-            let word = |i: u32| (BPF_W, IPV6_SOURCE + 4 * i, (own.to_bits() >> (96 - 32 * i)) as u32);
-            // The kernel sends these from its link-local address.
-            let (link_local, next) = ((BPF_H, IPV6_SOURCE, 0xfe80), |header| (BPF_B, IPV6_NEXT_HEADER, header));
-            let payload = |offset: u32, value| (BPF_B, IPV6_PAYLOAD + offset, value);
-            vec![
-                vec![ipv6, word(0), word(1), word(2), word(3)],
-                vec![ipv6, link_local, next(ICMPV6), payload(0, NEIGHBOUR_SOLICITATION)],
-                vec![ipv6, link_local, next(ICMPV6), payload(0, NEIGHBOUR_ADVERTISEMENT)],
-                vec![ipv6, next(HOP_BY_HOP), payload(0, ICMPV6), payload(1, 0), payload(8, LISTENER_REPORT)],
-            ]
-        }
-    }
+fn ipv4_rules(own: IpNet) -> Vec<Rule> {
+    let is_arp = vec![ETHER_TYPE.is(libc::ETH_P_ARP.cast_unsigned())];
+    vec![(Side::Source.is_in(own), Action::Pass), ([is_arp, has_address(ARP_SENDER, own)].concat(), Action::Pass)]
 }
 
-/// A `struct sock_filter`.
-fn instruction(code: u32, skip_if_false: usize, operand: u32) -> Vec<u8> {
-    [&(code as u16).to_ne_bytes()[..], &[0, skip_if_false as u8], &operand.to_ne_bytes()].concat()
-}
-
-fn program([a, b, c, d, e, f]: [u8; 6], addresses: &[IpNet]) -> Vec<Vec<u8>> {
-    let source = [
-        (BPF_W, ETHER_SOURCE, u32::from_be_bytes([a, b, c, d])),
-        (BPF_H, ETHER_SOURCE + 4, u16::from_be_bytes([e, f]).into()),
+fn ipv6_rules(own: IpNet) -> Vec<Rule> {
+    let payload = |offset: u32| Field::byte(IPV6_PAYLOAD + offset);
+    let from = |source: IpNet, rest: &[Test]| [&Side::Source.is_in(source), rest].concat();
+    let is_message = |kind: u32| vec![IPV6_NEXT_HEADER.is(ICMPV6), payload(0).is(kind)];
+    let advertises = |target| [is_message(NEIGHBOUR_ADVERTISEMENT), has_address(ADVERTISED_ADDRESS, target)].concat();
+    let may_hide_discovery =
+        [Field::byte(IPV6_HOP_LIMIT).is(DISCOVERY_HOP_LIMIT), IPV6_NEXT_HEADER.is_one_of(&EXTENSION_HEADERS)];
+    let is_listener_report = vec![
+        is_ipv6(),
+        IPV6_NEXT_HEADER.is(HOP_BY_HOP),
+        payload(0).is(ICMPV6),
+        payload(1).is(0),
+        payload(8).is(LISTENER_REPORT),
     ];
-    let mut program = Vec::new();
-    for pattern in addresses.iter().flat_map(|address| patterns(address.addr())) {
-        // The source comes first, because a load beyond the end of a short frame lets the frame pass.
-        let pattern = [&source[..], &pattern].concat();
-        for (i, (size, offset, value)) in pattern.iter().enumerate() {
-            let to_next_pattern = 2 * (pattern.len() - i) - 1;
-            program.push(instruction(BPF_LD | size | BPF_ABS, 0, *offset));
-            program.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, to_next_pattern, *value));
+    vec![
+        (from(own, &advertises(own)), Action::Pass),
+        (from(own, &is_message(NEIGHBOUR_ADVERTISEMENT)), Action::Drop),
+        (from(own, &may_hide_discovery), Action::Drop),
+        (from(own, &[]), Action::Pass),
+        // The kernel sends these from its link-local address.
+        (from(LINK_LOCAL, &is_message(NEIGHBOUR_SOLICITATION)), Action::Pass),
+        (from(LINK_LOCAL, &advertises(LINK_LOCAL)), Action::Pass),
+        (is_listener_report, Action::Pass),
+    ]
+}
+
+fn program([a, b, c, d, e, f]: [u8; 6], addresses: &[IpNet]) -> Program {
+    let has_own_mac = [
+        Field::word(ETHER_SOURCE).is(u32::from_be_bytes([a, b, c, d])),
+        Field::half(ETHER_SOURCE + 4).is(u16::from_be_bytes([e, f]).into()),
+    ];
+    let mut program = Program::default();
+    for own in addresses.iter().map(IpNet::addr) {
+        let rules = match own {
+            IpAddr::V4(_) => ipv4_rules(own.into()),
+            IpAddr::V6(_) => ipv6_rules(own.into()),
+        };
+        for (tests, action) in rules {
+            program.add_rule(&[&has_own_mac[..], &tests].concat(), action);
         }
-        program.push(instruction(BPF_RET | BPF_K, 0, TC_ACT_OK));
     }
-    program.push(instruction(BPF_RET | BPF_K, 0, TC_ACT_SHOT));
+    program.add_rule(&[], Action::Drop);
     program
 }
 
@@ -102,8 +104,8 @@ pub(super) async fn attach(
     create(host, RouteNetlinkMessage::NewQueueDiscipline(queue)).await?;
     let program = program(hardware, addresses);
     let options = [
-        TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS_LEN, (program.len() as u16).to_ne_bytes().into())),
-        TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS, program.concat())),
+        TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS_LEN, program.n_instructions().to_ne_bytes().into())),
+        TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS, program.bytes())),
         TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
     ];
     let mut filter = TcMessage::with_index(port);
@@ -127,4 +129,41 @@ async fn create(host: &mut Handle, message: RouteNetlinkMessage) -> Result<(), r
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bpf::fixture::{MAC, UDP, frame, octets, run};
+
+    fn check(frame: &[u8], expected: Action) {
+        let own = ["10.1.0.5/24", "fd00:1::5/64"].map(|address| address.parse().unwrap());
+        assert_eq!(run(&program(MAC, &own), frame, 0), expected, "{frame:02x?}");
+    }
+
+    #[test]
+    fn a_pod_sends_only_from_its_own_addresses() {
+        for (own, other) in [("10.1.0.5", "10.1.0.6"), ("fd00:1::5", "fd00:1::6"), ("fd00:1::5", "fd00:2::5")] {
+            let mut honest = frame(own, other, UDP, 255, &[0; 8]);
+            check(&honest, Action::Pass);
+            check(&frame(other, own, UDP, 64, &[0; 8]), Action::Drop);
+            honest[11] ^= 1;
+            check(&honest, Action::Drop);
+        }
+    }
+
+    #[test]
+    fn a_pod_advertises_only_its_own_addresses() {
+        let message = |target| [vec![136, 0, 0, 0, 0x20, 0, 0, 0], octets(target)].concat();
+        let advertisement = |source, target| frame(source, "ff02::1", 58, 255, &message(target));
+        check(&advertisement("fd00:1::5", "fd00:1::5"), Action::Pass);
+        check(&advertisement("fe80::7", "fe80::7"), Action::Pass);
+        check(&advertisement("fd00:1::5", "fd00:1::6"), Action::Drop);
+        check(&advertisement("fe80::7", "fd00:1::6"), Action::Drop);
+        let behind_options = [vec![58, 0, 1, 4, 0, 0, 0, 0], message("fd00:1::6")].concat();
+        for header in [0, 60] {
+            check(&frame("fd00:1::5", "ff02::1", header, 255, &behind_options), Action::Drop);
+        }
+        check(&frame("fd00:1::5", "fd00:1::6", 44, 64, &[0; 16]), Action::Pass);
+    }
 }
