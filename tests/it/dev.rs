@@ -87,3 +87,30 @@ fn what_a_removed_folder_leaves_is_found_by_its_name_exclusive() {
     let again = cluster.dev(&["down"]);
     assert!(again.contains("there is no cluster in"), "{again}");
 }
+
+#[test]
+fn down_leaves_no_logs_after_a_worker_has_lost_power() {
+    const NAME: &str = "down_leaves_no_logs_after_a_worker_has_lost_power";
+    if !wanted(NAME) {
+        return;
+    }
+    if dev_cluster::can_have_hosts().is_err() {
+        return testkit::skip(NAME, "needs root");
+    }
+    let cluster = Cluster::up_with(&["--masters", "1", "--workers", "1", "--worker-disk", "512"]);
+    if cluster.runtime() != "containerd" {
+        return testkit::skip(NAME, "needs the containerd runtime");
+    }
+    cluster.kubectl(&["run", "left", "--image", IMAGE, "--", "sleep", &mark()], "");
+    eventually("the pod", || assert_eq!(cluster.running().len(), 1));
+    let uid = cluster.object("pod", "left")["metadata"]["uid"].as_str().unwrap().to_owned();
+    let logs = std::path::PathBuf::from(format!("/var/log/pods/default_left_{uid}"));
+    assert!(logs.exists());
+    let members = dev_cluster::Cluster::open(&cluster.dir).unwrap();
+    // Only what was synced can be found afterward.
+    let data = std::fs::File::open(cluster.dir.join("nodes/worker-1/data")).unwrap();
+    nix::unistd::syncfs(data).unwrap();
+    dev_cluster::disk::Disk::of(&members, "worker-1").unwrap().cut_power().unwrap();
+    cluster.dev(&["down"]);
+    assert!(!logs.exists());
+}

@@ -71,6 +71,13 @@ fn stop(cluster: &Cluster) -> Result<()> {
 /// Ends a member, and the containers that would otherwise outlive a worker.
 pub(super) fn end_member(cluster: &Cluster, name: &str) -> Result<()> {
     if end_processes(cluster, name)? {
+        // The worker's disk records which of the host's log directories are its own, and may have lost power.
+        if disk::has(cluster, name)
+            && let Err(error) = disk::remount(cluster, name)
+        {
+            eprintln!("warning: cannot read the disk of {name}, so its pods' logs stay: {error:#}");
+            return Ok(());
+        }
         runtime::host_logs::remove_all(&cluster.data(name).path("logs")).context("removing the logs of pods")?;
     }
     Ok(())
