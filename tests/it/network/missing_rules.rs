@@ -1,5 +1,8 @@
 //! What pods can send while a worker's nftables rules are missing.
 
+use super::encrypted::{capture, has_marker};
+use super::http::Request;
+use super::ingress::{ingress, rule};
 use super::lab::{Family, Lab, cluster_ips, object};
 use super::probe::{Client, check, round};
 use serde_json::json;
@@ -63,7 +66,7 @@ pub(super) fn an_isolated_pod_sends_nothing(lab: &Lab) {
     // An open flow stays open, so each attempt needs new ports.
     eventually("the policy", || !Path::to_pod(lab, "client-1", "web-2").iter().any(Path::delivers));
     eventually("the filters", || lab.shell("worker-1", "tc filter show block 47710").contains("bytecode"));
-    let unserved = cluster_ips(&lab.expose("unserved", json!({"selector": {"name": "nobody"}})));
+    let unserved = cluster_ips(&lab.expose("unserved", json!({"selector": {"name": "missing"}})));
     let client = lab.in_pod("client-1");
     check("a rejection", &Vec::from_iter(unserved.into_iter().map(|address| client.tcp(address, 80).refused())));
     check_without_rules(lab, &unrelated, &denied);
@@ -81,7 +84,7 @@ pub(super) fn no_pod_sends_plain_text(lab: &Lab) {
     let to_other_host = [to_node(2)];
     eventually("datagrams", || encrypted_or_local.iter().chain(&to_other_host).all(Path::delivers));
     // The other host would drop plain text, so only the switch shows whether it was sent.
-    let frames = super::encrypted::capture(lab, || check_without_rules(lab, &encrypted_or_local, &to_other_host));
+    let frames = capture(lab, || check_without_rules(lab, &encrypted_or_local, &to_other_host));
     let source = lab.pod_ips("client-1").into_iter().find_map(|own| match own {
         IpAddr::V4(own) => Some(own.octets()),
         IpAddr::V6(_) => None,
@@ -89,6 +92,44 @@ pub(super) fn no_pod_sends_plain_text(lab: &Lab) {
     let is_from_pod = |frame: &Vec<u8>| frame[12..14] == [8, 0] && frame[26..30] == source.unwrap();
     assert!(!frames.iter().any(is_from_pod), "a pod's packet crossed the switch in plain text");
     eventually("datagrams with the rules", || to_node(2).delivers());
+}
+
+/// Neither the proxy's node nor the backend's has its rules.
+pub(super) fn the_proxy_sends_no_plain_text(lab: &Lab) {
+    let mut backend = lab.pod("host-backend", 2, json!({}));
+    backend["spec"]["hostNetwork"] = true.into();
+    lab.start(&[backend]);
+    let name = |family: &str| format!("host-{}", family.to_lowercase());
+    let families = ["IPv4", "IPv6"];
+    for family in families {
+        let spec =
+            json!({"selector": {"name": "host-backend"}, "ipFamilyPolicy": "SingleStack", "ipFamilies": [family]});
+        let name = name(family);
+        lab.expose(&name, spec);
+        lab.apply(&[ingress(&name, json!({"rules": [rule(&format!("{name}.test"), &[("Prefix", "/", &name)])]}))]);
+    }
+    // The client is on the proxy's node, so only the backend's connection crosses the switch.
+    let request = || {
+        for family in families {
+            let proxy = (lab.node_ip(1, Family::V4), 80).into();
+            Request::get(&format!("{}.test", name(family)), "/").wait_for(&lab.on_node(1), proxy, 200);
+        }
+    };
+    request();
+    let workers = ["worker-1", "worker-2"];
+    for worker in workers {
+        lab.cluster.dev(&["kill", worker]);
+        lab.shell(worker, "nft flush ruleset");
+    }
+    let frames = capture(lab, request);
+    for worker in workers {
+        lab.cluster.dev(&["start", worker]);
+    }
+    let has_request = |frame: &Vec<u8>| frame.windows(8).any(|window| window == b"host-ipv");
+    assert!(!frames.iter().any(has_request), "a request crossed the switch in plain text");
+    assert!(!has_marker(&frames), "a response crossed the switch in plain text");
+    request();
+    lab.delete("pod", "host-backend");
 }
 
 /// `sysctl --system` does this on a host that is set up for virtual machines.

@@ -52,6 +52,7 @@ fn after_an_upgrade() {
         scenarios![switch::ipv6_and_a_workers_relay_carry_the_tunnel],
         scenarios![switch::tunnels_need_neither_masters_nor_workers],
         scenarios![missing_rules::no_pod_sends_plain_text],
+        scenarios![missing_rules::the_proxy_sends_no_plain_text],
         scenarios![switch::forged_plain_and_revoked_senders_reach_no_pod],
     ];
     run(NAME, STAGES, || {
@@ -82,7 +83,7 @@ pub(super) fn capture(lab: &Lab, work: impl FnOnce()) -> Vec<Vec<u8>> {
     frames
 }
 
-fn has_marker(frames: &[Vec<u8>]) -> bool {
+pub(super) fn has_marker(frames: &[Vec<u8>]) -> bool {
     frames.iter().any(|frame| frame.windows(MARKER.len()).any(|window| window == MARKER))
 }
 

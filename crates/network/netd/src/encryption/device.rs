@@ -5,7 +5,8 @@ use crate::command::{batch, run};
 use crate::host::{has_interface, read_setting, write_setting};
 use ipnet::IpNet;
 use mesh::status::Backend;
-use mesh::{DEVICE, PublicKey};
+use mesh::{DEVICE, Phase, PublicKey};
+use netplan::PROXY_MARK;
 use netplan::encryption::{Plan, TUNNEL_MARK};
 use netplan::host::Link;
 use std::collections::BTreeMap;
@@ -27,8 +28,9 @@ pub(super) async fn create() -> Result<Backend, Error> {
     Ok(Backend::Userspace)
 }
 
-async fn set_rule(family: &str, is_wanted: bool) -> Result<(), Error> {
-    let selector = format!("fwmark {TUNNEL_MARK:#x}/{TUNNEL_MARK:#x} lookup {TABLE}");
+/// Routes the packets that have this bit in their mark by `TABLE`.
+async fn set_rule(family: &str, mark: u32, is_wanted: bool) -> Result<(), Error> {
+    let selector = format!("fwmark {mark:#x}/{mark:#x} lookup {TABLE}");
     if run("ip", &[family, "rule", "show"], "").await?.contains(&selector) == is_wanted {
         return Ok(());
     }
@@ -55,7 +57,10 @@ pub(super) async fn configure(plan: &Plan, links: &[Link], mtus: &BTreeMap<Publi
         // The copy on loopback keeps the node's connections open when encryption is switched off.
         let network = IpNet::from(*address);
         lines.extend([DEVICE, "lo"].map(|device| format!("address replace {network} dev {device}{options}")));
-        set_rule(family, true).await?;
+        set_rule(family, TUNNEL_MARK, true).await?;
+        // The proxy's sockets have their mark without nftables. They also get the tunnel address as their source, so the
+        // replies need no rule either.
+        set_rule(family, PROXY_MARK, plan.rules.phase == Phase::Enforced).await?;
     }
     // With `src_valid_mark`, a default route here would make the reverse path filter drop the pods' packets.
     for peer in &plan.config.peers {
@@ -85,9 +90,11 @@ pub(super) async fn remove_anycast_routes(plan: &Plan) -> Result<(), Error> {
 }
 
 pub(super) async fn remove() -> Result<(), Error> {
-    set_rule("-4", false).await?;
-    if !read_setting("ipv6/conf/all/forwarding").is_empty() {
-        set_rule("-6", false).await?;
+    for mark in [TUNNEL_MARK, PROXY_MARK] {
+        set_rule("-4", mark, false).await?;
+        if !read_setting("ipv6/conf/all/forwarding").is_empty() {
+            set_rule("-6", mark, false).await?;
+        }
     }
     run("ip", &["link", "del", DEVICE], "").await.map(drop)
 }
