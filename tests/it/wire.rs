@@ -208,7 +208,7 @@ impl Wire {
     ) -> Result<TlsStream<TcpStream>, std::io::Error> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.authority.credential.certificate.as_bytes()).unwrap()).unwrap();
-        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let builder = pki::tls::client_builder().with_root_certificates(roots);
         let mut config = match credential {
             None => builder.with_no_client_auth(),
             Some(credential) => {

@@ -55,7 +55,8 @@ pub(crate) async fn serve() -> anyhow::Result<()> {
         .route("/apis/echo.balsa.dev/v1", get((as_json, resources)))
         .route("/apis/echo.balsa.dev/v1/callers/me", get(async move |headers: HeaderMap| (as_json, caller(&headers))));
     let chain = CertificateDer::pem_file_iter("/tls/tls.crt")?.collect::<Result<_, _>>()?;
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, PrivateKeyDer::from_pem_file("/tls/tls.key")?)?;
     let (tls, listener) =

@@ -93,7 +93,9 @@ pub(super) fn a_provider_logs_users_in(cluster: &Cluster) {
     let (wire, ip) = (Wire::new(cluster, "master-1"), cluster.host_ip());
     let listener = wire.block_on(tokio::net::TcpListener::bind((ip, 0))).unwrap();
     let issuer = format!("https://{}", listener.local_addr().unwrap());
-    let [key, other] = [(); 2].map(|()| EncodingKey::from_ec_der(rcgen::KeyPair::generate().unwrap().serialized_der()));
+    let [key, other] = [(); 2].map(|()| {
+        EncodingKey::from_ec_der(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialized_der())
+    });
     // One document serves as both the discovery document and the key set.
     let document = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap()]}).to_string();
     let (authority, ca_file) = (pki::Authority::generate("provider").unwrap(), cluster.dir.join("provider.crt"));

@@ -69,7 +69,7 @@ impl<'a> Request<'a> {
             None => {
                 let mut roots = rustls::RootCertStore::empty();
                 roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
-                rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
+                pki::tls::client_builder().with_root_certificates(roots).with_no_client_auth()
             }
         };
         config.alpn_protocols = vec![protocol.into()];

@@ -103,7 +103,7 @@ async fn send(
         .chain(["system:authenticated"])
         .map(|group| ("x-remote-group", group));
     for (name, value) in groups.chain([("x-remote-user", identity.user.as_str())]) {
-        headers.append(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
+        headers.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(io::Error::other)?);
     }
     let stream = front.connect_service(spec.service().namespace(), spec.service().name(), port).await?;
     let stream = until(withdrawal, stream);

@@ -395,7 +395,7 @@ fn warn(response: &mut Response, warning: &str) {
     // A quoted string of HTTP: only quotes and backslashes are escaped, and it stays on its line.
     let plain: String = warning.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = format!("299 - \"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""));
-    if let Ok(value) = header::HeaderValue::from_str(&text)
+    if let Ok(value) = header::HeaderValue::from_bytes(text.as_bytes())
         && response.headers().get_all(header::WARNING).iter().all(|sent| *sent != value)
     {
         response.headers_mut().append(header::WARNING, value);

@@ -21,7 +21,9 @@ pub fn signing_key(view: &View, context: &mut api::Context) -> Option<Op> {
     if secret["data"].get(keys::SIGNING).is_some() {
         return None;
     }
-    secret["data"][keys::SIGNING] = BASE64_STANDARD.encode(rcgen::KeyPair::generate().ok()?.serialize_pem()).into();
+    secret["data"][keys::SIGNING] = BASE64_STANDARD
+        .encode(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?.serialize_pem())
+        .into();
     match stored {
         Some(stored) => api::change(stored, secret),
         None => api::creation(secret, registry::must(registry::SECRET), view, context).ok().map(|(op, _)| op),

@@ -120,8 +120,8 @@ impl Plugin {
         if token.is_none() && identity.is_none() {
             return Err("returned neither a token nor a certificate with its key".into());
         }
-        let expires = expiration_timestamp.map(|text| text.parse::<jiff::Timestamp>()).transpose();
-        let expires = expires.map_err(|_| "returned an invalid expirationTimestamp")?;
-        Ok(Issued { token, identity, expires: expires.map(Into::into) })
+        let expires = expiration_timestamp.map(|text| text.parse::<jiff::Timestamp>()?.try_into()).transpose();
+        let expires = expires.map_err(|_: jiff::Error| "returned an invalid expirationTimestamp")?;
+        Ok(Issued { token, identity, expires })
     }
 }

@@ -38,8 +38,9 @@ fn patterns(rule: RouteRule<'_>) -> impl Iterator<Item = &str> {
 fn header_problem(filter: &Value) -> Option<String> {
     let modifiers = ["requestHeaderModifier", "responseHeaderModifier"].map(|field| filter.at(field));
     let mut pairs = modifiers.iter().flat_map(|one| one.items("set").iter().chain(one.items("add")));
-    let invalid =
-        pairs.find(|pair| http::HeaderValue::try_from(ValueMatch::of(pair).value().unwrap_or_default()).is_err())?;
+    let invalid = pairs.find(|pair| {
+        http::HeaderValue::from_bytes(ValueMatch::of(pair).value().unwrap_or_default().as_bytes()).is_err()
+    })?;
     Some(format!("the value of the header {:?} has a control character", ValueMatch::of(invalid).name()))
 }
 

@@ -39,7 +39,9 @@ impl Schedule {
         if n_fields != 5 && !expression.starts_with('@') {
             return Err(format!("expected exactly 5 fields (minute, hour, day, month, weekday), found {n_fields}"));
         }
-        let expression = expression.replace("@midnight", "@daily").replace('?', "*");
+        // Kubernetes ignores the empty entries of a list.
+        let tidy = |field: &str| Vec::from_iter(field.split(',').filter(|entry| !entry.is_empty())).join(",");
+        let expression = Vec::from_iter(expression.split_whitespace().map(tidy)).join(" ").replace('?', "*");
         let cron =
             CronParser::builder().sloppy_ranges(true).build().parse(&expression).map_err(|error| error.to_string())?;
         Ok(Schedule::Cron(Box::new(cron), zone.map_or(Ok(TimeZone::UTC), time_zone)?))
@@ -50,7 +52,8 @@ impl Schedule {
         match self {
             Schedule::Every(ms) => Some(after.plus_ms(*ms)),
             Schedule::Cron(cron, zone) => {
-                let start = jiff::Timestamp::from_second(after.0.div_euclid(1_000)).ok()?.to_zoned(zone.clone());
+                let start =
+                    jiff::Timestamp::from_second(after.0.div_euclid(1_000)).ok()?.to_zoned_datetime(zone.clone());
                 Some(Timestamp(cron.find_next_occurrence(&start, false).ok()?.timestamp().as_millisecond()))
             }
         }
@@ -92,6 +95,7 @@ mod tests {
     fn the_latest_tick_is_found_after_any_pause() {
         assert_eq!(latest("*/5 * * * *", None, "01-01T00:00", "09-09T10:14").unwrap(), "09-09T10:10");
         assert_eq!(latest("0/15 * ? * *", None, "01-01T00:00", "01-01T00:45").unwrap(), "01-01T00:45");
+        assert_eq!(latest("5,,10, * * * *", None, "01-01T00:00", "01-01T00:45").unwrap(), "01-01T00:10");
         assert_eq!(latest("@midnight", None, "01-01T00:00", "01-01T23:59"), None);
         assert_eq!(latest("@every 90m", None, "01-01T00:10", "01-01T04:00").unwrap(), "01-01T03:10");
         assert_eq!(latest("0 0 13 * fri", None, "01-01T00:00", "01-10T00:00").unwrap(), "01-09T00:00");
@@ -107,7 +111,9 @@ mod tests {
 
     #[test]
     fn malformed_schedules_are_rejected() {
-        for expression in ["61 * * * *", "* * * *", "* * * * * *", "TZ=UTC * * * * *", "@every 0s", "@often", ""] {
+        for expression in
+            ["61 * * * *", "* * * *", "* * * * * *", "TZ=UTC * * * * *", "@every 0s", "@often", "0 , * * *", ""]
+        {
             assert!(Schedule::parse(expression, None).is_err(), "{expression}");
         }
         assert!(["Nowhere/Land", "Local", ""].iter().all(|name| time_zone(name).is_err()));

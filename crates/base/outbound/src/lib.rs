@@ -10,9 +10,10 @@ use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use pool::Connection;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use std::io::{Error, Result};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -20,13 +21,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    builder.with_safe_default_protocol_versions().expect("aws-lc has both versions")
+}
+
 /// How a server is verified, and the client's own certificate.
 #[derive(Clone)]
 pub struct Trust(pub Arc<ClientConfig>);
 
 impl Trust {
     fn of(roots: RootCertStore) -> Trust {
-        Trust(Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+        Trust(Arc::new(builder().with_root_certificates(roots).with_no_client_auth()))
     }
 
     /// The certificate authorities of the operating system.
@@ -43,7 +49,7 @@ impl Trust {
     pub fn bundle(pem: &[u8]) -> Result<Trust> {
         let verifier = pinned::Pinned::new(CertificateDer::pem_slice_iter(pem).flatten().collect());
         let verifier = verifier.ok_or_else(|| Error::other("the CA bundle contains no valid certificate"))?;
-        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let config = builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         Ok(Trust(Arc::new(config.with_no_client_auth())))
     }
 }

@@ -18,7 +18,8 @@ impl Pinned {
     pub(crate) fn new(bundle: Vec<CertificateDer<'static>>) -> Option<Pinned> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(bundle.iter().cloned());
-        let chains = WebPkiServerVerifier::builder(Arc::new(roots)).build().ok()?;
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
         Some(Pinned { bundle, chains })
     }
 }
@@ -80,12 +81,15 @@ mod tests {
         let mut params = rcgen::CertificateParams::new(["hook.test".to_string()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(2040, 1, 1);
-        params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().clone()
+        params
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .der()
+            .clone()
     }
 
     #[test]
     fn a_certificate_in_the_bundle_is_trusted_for_its_names_and_its_time() {
-        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let own = self_signed();
         let verifier = Pinned::new(vec![own.clone()]).unwrap();
         let accepts = |certificate: &CertificateDer, name: &str, years: u64| {

@@ -133,7 +133,7 @@ impl Authority {
 
     /// `organization` distinguishes the successive CAs of a cluster.
     pub fn generate_named(cluster_id: &str, organization: Option<&str>) -> Result<Authority, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(Vec::new())?;
         // A name of its own: OpenSSL calls a leaf of the same name self-signed.
         params.distinguished_name = name(&format!("{CA_NAME}{cluster_id}"), organization);
@@ -167,7 +167,7 @@ impl Authority {
         holder: &str,
         alt_names: &[String],
     ) -> Result<Credential, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = leaf(CertificateParams::new(alt_names.to_vec())?, role, holder, self.begins()?, at);
         self.mark(&mut params, &common_name(role, holder));
         let certificate = params.signed_by(&key, &self.issuer()?)?.pem();
@@ -192,7 +192,7 @@ impl Authority {
 
 /// A fresh key and a signing request for it.
 pub fn signing_request(holder: &str, alt_names: &[String]) -> Result<(String, String), Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(alt_names.to_vec())?;
     params.distinguished_name = name(holder, None);
     let csr = params.serialize_request(&key)?.pem()?;

@@ -60,9 +60,9 @@ impl ServerCertVerifier for AnyMember {
 /// Accepts any member of the cluster as the server, so it must not send secrets.
 pub fn member_client(credential: &Credential, ca: &str) -> Result<ClientConfig, Error> {
     let (chain, key) = crate::tls::parse(credential)?;
-    let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
+    let algorithms = crate::tls::provider().signature_verification_algorithms;
     let verifier = Arc::new(AnyMember { ca: ca.into(), algorithms });
-    Ok(ClientConfig::builder()
+    Ok(crate::tls::client_builder()
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(chain, key)?)

@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn the_key_stays_the_same_under_another_label() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let portable = portable_key(&key.serialize_pem());
         assert!(portable.starts_with("-----BEGIN EC "));
         assert_eq!(rcgen::KeyPair::from_pem(&portable).unwrap().public_key_raw(), key.public_key_raw());

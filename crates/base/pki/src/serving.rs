@@ -14,9 +14,10 @@ pub fn self_signed(address: IpAddr) -> Result<ServerConfig, Error> {
 
 /// The same for a host name or an address, with the certificate as PEM. A client can trust exactly that certificate.
 pub fn self_signed_for(host: &str) -> Result<(ServerConfig, String), Error> {
-    let (key, mut params) = (KeyPair::generate()?, CertificateParams::new([host.to_string()])?);
+    let (key, mut params) =
+        (KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, CertificateParams::new([host.to_string()])?);
     params.distinguished_name = name(host, None);
     let credential = Credential { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
     let (chain, key) = crate::tls::parse(&credential)?;
-    Ok((ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key)?, credential.certificate))
+    Ok((crate::tls::server_builder().with_no_client_auth().with_single_cert(chain, key)?, credential.certificate))
 }

@@ -3,11 +3,13 @@
 pub use crate::member_client::member_client;
 use crate::{Credential, Error};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
-use std::sync::Arc;
+use rustls::{ConfigBuilder, WantsVerifier};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -15,6 +17,24 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 pub fn install_provider() {
     // A second call finds the provider installed and changes nothing.
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+}
+
+pub fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+        LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    PROVIDER.clone()
+}
+
+pub fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("aws-lc has both versions")
+}
+
+pub fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("aws-lc has both versions")
 }
 
 pub(crate) fn parse(credential: &Credential) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
@@ -35,11 +55,11 @@ fn roots(ca: &str) -> Result<RootCertStore, Error> {
 /// A server that verifies client certificates of the cluster. Without `required`, callers may come
 /// without one (to join by token); a foreign or expired one is refused either way.
 pub fn server(credential: &Credential, ca: &str, required: bool) -> Result<ServerConfig, Error> {
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?));
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
     let verifier = if required { verifier } else { verifier.allow_unauthenticated() };
     let verifier = verifier.build().map_err(|error| Error::Verifier(error.to_string()))?;
     let (chain, key) = parse(credential)?;
-    let mut config = ServerConfig::builder().with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
+    let mut config = server_builder().with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -60,7 +80,7 @@ pub fn signer_of(bundle: &str) -> Result<String, Error> {
 }
 
 pub(crate) fn verify(leaf: &CertificateDer, ca: &str, now: SystemTime) -> Result<(), Error> {
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?));
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
     let verifier = verifier.build().map_err(|error| Error::Verifier(error.to_string()))?;
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     match verifier.verify_client_cert(leaf, &[], UnixTime::since_unix_epoch(since)) {
@@ -75,7 +95,7 @@ pub(crate) fn verify(leaf: &CertificateDer, ca: &str, now: SystemTime) -> Result
 /// A client of the cluster that speaks `protocol`, by its ALPN name, with a certificate.
 pub fn client(credential: &Credential, ca: &str, protocol: &str) -> Result<ClientConfig, Error> {
     let (chain, key) = parse(credential)?;
-    let builder = ClientConfig::builder().with_root_certificates(roots(ca)?);
+    let builder = client_builder().with_root_certificates(roots(ca)?);
     let mut config = builder.with_client_auth_cert(chain, key)?;
     config.alpn_protocols = vec![protocol.into()];
     Ok(config)
@@ -89,7 +109,7 @@ pub fn user_client(
 ) -> Result<ClientConfig, Error> {
     let mut roots = roots(ca)?;
     roots.add_parsable_certificates(other_roots);
-    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let builder = client_builder().with_root_certificates(roots);
     let Some(credential) = credential else { return Ok(builder.with_no_client_auth()) };
     let (chain, key) = parse(credential)?;
     Ok(builder.with_client_auth_cert(chain, key)?)
@@ -108,7 +128,7 @@ pub fn tonic_client(credential: Option<&Credential>, ca: &str, domain: &str) -> 
 /// CA, whose digest its token pins.
 fn unverified_client() -> ClientConfig {
     let mut config =
-        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(AcceptAny)).with_no_client_auth();
+        client_builder().dangerous().with_custom_certificate_verifier(Arc::new(AcceptAny)).with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config
 }
@@ -116,7 +136,7 @@ fn unverified_client() -> ClientConfig {
 /// A client with a certificate that does not verify the server's.
 pub fn unverified_client_as(credential: &Credential) -> Result<ClientConfig, Error> {
     let (chain, key) = parse(credential)?;
-    Ok(ClientConfig::builder()
+    Ok(client_builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAny))
         .with_client_auth_cert(chain, key)?)
@@ -156,7 +176,7 @@ impl ServerCertVerifier for AcceptAny {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

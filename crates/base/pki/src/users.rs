@@ -44,7 +44,7 @@ impl Authority {
     }
 
     pub fn issue_user(&self, user: &str, lifetime: Duration) -> Result<Credential, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = self.user_params(user, &[], lifetime)?.signed_by(&key, &self.issuer()?)?.pem();
         Ok(Credential { certificate, key: key.serialize_pem() })
     }
@@ -62,7 +62,11 @@ mod tests {
             let mut params = CertificateParams::default();
             params.distinguished_name =
                 authority.user_params(user, &groups, Duration::ZERO).unwrap().distinguished_name;
-            let csr = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+            let csr = params
+                .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap()
+                .pem()
+                .unwrap();
             let pem = authority.sign_user(&csr, Duration::from_secs(600)).ok()?;
             crate::identity_of(&x509_parser::pem::parse_x509_pem(pem.as_bytes()).unwrap().1.contents).ok()
         };

@@ -240,7 +240,8 @@ impl Bucket {
         }
         let completion = signer.complete_multipart_upload(credentials, key, id, tags.iter().map(String::as_str));
         let url = completion.sign(SIGNED_FOR);
-        self.send(Method::POST, url, completion.body().into()).await.map(drop)
+        let body = completion.body().map_err(|_| Error::Malformed("ETag"))?;
+        self.send(Method::POST, url, body.into()).await.map(drop)
     }
 }
 

@@ -24,7 +24,7 @@ pub enum Error {
     #[error("checksum mismatch in item {item}")]
     Checksum { item: usize },
     #[error("item {item} cannot be decoded")]
-    Decode { item: usize, source: postcard::Error },
+    Decode { item: usize, source: crate::txn::DecodeError },
     #[error("item {item} is not an object")]
     Record { item: usize, source: objects::record::Error },
     #[error(
@@ -65,7 +65,7 @@ pub(crate) fn push(out: &mut Vec<u8>, item: &[u8]) {
 }
 
 fn to_bytes<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("our own types serialise")
+    postcard::to_vec(value).expect("our own types serialise")
 }
 
 pub fn encode(state: &State) -> Vec<u8> {

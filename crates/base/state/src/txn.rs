@@ -6,6 +6,8 @@ use compact_str::CompactString;
 use objects::{Key, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 /// A leader's identity: no two leaders ever share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaderId {
@@ -66,7 +68,7 @@ pub struct Txn {
 
 impl Txn {
     /// Reads the postcard encoding. The objects are slices of `bytes`.
-    pub fn decode(bytes: &Bytes) -> Result<Txn, postcard::Error> {
+    pub fn decode(bytes: &Bytes) -> Result<Txn, DecodeError> {
         let (ops, checks, request, client_request, stamp, fence): (Vec<BorrowedOp>, _, _, _, _, _) =
             postcard::from_bytes(bytes)?;
         let ops = ops.into_iter().map(|op| match op {
@@ -131,7 +133,7 @@ mod tests {
             stamp: Timestamp(4),
             fence: Some(LeaderId { term: 5, node: 6 }),
         };
-        let bytes = Bytes::from(postcard::to_stdvec(&txn).unwrap());
+        let bytes = Bytes::from(postcard::to_vec(&txn).unwrap());
         let decoded = Txn::decode(&bytes).unwrap();
         assert_eq!(decoded, txn);
         assert!(

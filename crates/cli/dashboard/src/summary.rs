@@ -295,7 +295,9 @@ mod tests {
     fn a_certificate_is_a_problem_in_the_last_quarter_of_its_life() {
         let mut params = rcgen::CertificateParams::default();
         (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 1, 5));
-        let pem = BASE64_STANDARD.encode(params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem());
+        let pem = BASE64_STANDARD.encode(
+            params.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem(),
+        );
         let expected = format!("Certificate: valid until 1970-01-05T00:00:00Z Some({})", 3 * 86_400);
         assert_eq!(check("secrets", &format!("data: {{tls.crt: {pem}}}")), expected);
         assert_eq!(check("secrets", "data: {tls.crt: AAAA}"), ":  None");

@@ -59,7 +59,8 @@ mod tests {
     fn a_certificate_is_due_after_two_thirds_or_when_its_hosts_or_issuer_change() {
         let mut params = rcgen::CertificateParams::new(["a.test".to_string(), "b.test".to_string()]).unwrap();
         (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 1, 31));
-        let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+        let pem =
+            params.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem();
         let secret = json!({"metadata": {"annotations": {ISSUER_ANNOTATION: "ca"}}, "data": {"tls.crt": BASE64_STANDARD.encode(pem)}});
         let due = |secret: Option<&Value>, host: &str, directory: &str| {
             let key = Key::new(registry::SECRET, "a", "tls");

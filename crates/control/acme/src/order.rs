@@ -64,7 +64,8 @@ impl Attempt {
         let hosts: Vec<String> = self.request.hosts.keys().cloned().collect();
         let identifiers: Vec<Identifier> = hosts.iter().cloned().map(Identifier::Dns).collect();
         let order = account.new_order(&NewOrder::new(&identifiers)).await?;
-        (self.progress.url, self.progress.key) = (Some(order.url().into()), KeyPair::generate()?.serialize_pem());
+        (self.progress.url, self.progress.key) =
+            (Some(order.url().into()), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem());
         self.store().await?;
         self.tell("OrderCreated", &format!("ordered a certificate for {}", hosts.join(", "))).await;
         Ok(order)

@@ -27,7 +27,7 @@ pub(crate) struct Progress {
 }
 
 pub(crate) fn digest(text: &str) -> String {
-    format!("{:.32x}", Sha256::digest(text))
+    hex::encode(&Sha256::digest(text)[..16])
 }
 
 pub(crate) fn fingerprint(request: &Request, issuer: &Issuer) -> String {

@@ -191,7 +191,7 @@ impl Cluster {
 
     pub(crate) async fn install(&self, member: &Member, order: &Order, package: Bytes) -> Result<Status> {
         let request =
-            http::Request::builder().method(http::Method::POST).header(ORDER_HEADER, serde_json::to_string(order)?);
+            http::Request::builder().method(http::Method::POST).header(ORDER_HEADER, serde_json::to_vec(order)?);
         self.ask(member, request, (&format!("/{}", Action::Install.name()), package), ACTION_MAX).await
     }
 }

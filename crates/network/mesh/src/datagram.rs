@@ -78,8 +78,9 @@ pub struct Receipt {
 
 impl Receipt {
     /// `pong` is an encoded datagram without padding.
-    pub fn append_to(self, pong: Vec<u8>) -> Vec<u8> {
-        postcard::to_extend(&Some(self), pong).expect("a receipt has only plain fields")
+    pub fn append_to(self, mut pong: Vec<u8>) -> Vec<u8> {
+        postcard::to_extend(&Some(self), &mut pong).expect("a receipt has only plain fields");
+        pong
     }
 
     /// `signed` is a datagram without its tag.
@@ -91,7 +92,8 @@ impl Receipt {
 
 impl Datagram {
     pub fn encode(&self, padded_to: usize) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![MAGIC]).expect("a datagram has only plain fields");
+        let mut bytes = vec![MAGIC];
+        postcard::to_extend(self, &mut bytes).expect("a datagram has only plain fields");
         bytes.resize(padded_to.max(bytes.len()), 0);
         bytes
     }

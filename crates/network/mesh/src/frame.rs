@@ -56,7 +56,7 @@ pub struct Frame {
 
 impl Header {
     pub fn frame(&self, payload: &[u8]) -> Bytes {
-        let header = postcard::to_stdvec(self).expect("a header has only plain fields");
+        let header = postcard::to_vec(self).expect("a header has only plain fields");
         let mut bytes = BytesMut::with_capacity(4 + header.len() + payload.len());
         bytes.put_u32((header.len() + payload.len()) as u32);
         bytes.put_slice(&header);

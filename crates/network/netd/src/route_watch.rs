@@ -5,10 +5,10 @@
 
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use ipnet::IpNet;
-use netlink_packet_core::NetlinkPayload;
 use netplan::host::ROUTE_PROTOCOL;
 use proxy::listeners::Task;
 use rtnetlink::MulticastGroup;
+use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
@@ -35,11 +35,15 @@ impl RouteWatch {
         let (connection, handle, messages) =
             rtnetlink::new_multicast_connection(&[Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule, Link])?;
         let disturbed = Arc::new(Notify::new());
-        let reporting = report(messages.map(|(message, _)| needs_repair(&message.payload)), disturbed.clone());
+        // After an error, notifications may have been lost.
+        let changes = messages.map(|received| received.map_or(true, |(message, _)| needs_repair(&message.payload)));
+        let reporting = report(changes, disturbed.clone());
         let task = Task::spawn(async move {
             // The connection closes with its last handle.
             let _handle = handle;
-            tokio::join!(connection, reporting);
+            if let (Err(error), ()) = tokio::join!(connection, reporting) {
+                tracing::warn!(%error, "cannot watch the host's routes any longer; only the periodic inspection repairs them");
+            }
         });
         Ok(RouteWatch { disturbed, _task: task })
     }
@@ -53,7 +57,7 @@ impl RouteWatch {
 /// The destinations of the host's routes in all tables, apart from those of a worker.
 pub async fn foreign_routes() -> std::io::Result<Vec<IpNet>> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
-    let _connection = Task::spawn(connection);
+    let _connection = Task::spawn(connection.map(drop));
     let own_links = [netplan::BRIDGE, netplan::TUNNEL, "lo"].map(|name| nix::net::if_::if_nametoindex(name).ok());
     let destination = |route: &RouteMessage| {
         let is_on_own_link =
@@ -68,7 +72,7 @@ pub async fn foreign_routes() -> std::io::Result<Vec<IpNet>> {
         })?;
         IpNet::new(address, route.header.destination_prefix_length).ok()
     };
-    let all = handle.route().get(RouteMessage::default()).execute();
+    let all = handle.route().dump().execute();
     let routes: Vec<RouteMessage> = all.try_collect().await.map_err(std::io::Error::other)?;
     Ok(routes.iter().filter_map(destination).collect())
 }

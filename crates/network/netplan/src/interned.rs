@@ -3,11 +3,13 @@
 //! Without this, a large option or a long list of endpoints would be copied for every path.
 
 use edge_config::blob;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -55,13 +57,13 @@ fn with_content<T>(content: Content, serialize: impl FnOnce() -> T) -> T {
 }
 
 /// Encodes a message for `decode`, with each interned value and each blob once.
-pub fn encode(message: &impl Serialize) -> postcard::Result<Vec<u8>> {
-    let content = || with_content(Content::First(BTreeSet::new()), || postcard::to_stdvec(message));
+pub fn encode(message: &impl Serialize) -> Result<Vec<u8>, SerializerError<Infallible, Infallible>> {
+    let content = || with_content(Content::First(BTreeSet::new()), || postcard::to_vec(message));
     let (content, blobs) = blob::by_reference(content);
-    Ok([postcard::to_stdvec(&blobs)?, content?].concat())
+    Ok([postcard::to_vec(&blobs)?, content?].concat())
 }
 
-pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> postcard::Result<T> {
+pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, DeserializerError<UnexpectedEnd, Infallible>> {
     let (_blobs, content): (Vec<blob::Blob>, _) = postcard::take_from_bytes(bytes)?;
     postcard::from_bytes(content)
 }
@@ -71,7 +73,7 @@ impl<T: Any + Send + Sync> Interned<T> {
     where
         T: Serialize,
     {
-        let (encoded, _) = blob::by_reference(|| with_content(Content::None, || postcard::to_stdvec(&value)));
+        let (encoded, _) = blob::by_reference(|| with_content(Content::None, || postcard::to_vec(&value)));
         let encoded = encoded.expect("routes have only types that postcard can encode");
         let digest = Sha256::new().chain_update(std::any::type_name::<T>()).chain_update([0]).chain_update(encoded);
         Interned::with_digest(digest.finalize().into(), value)

@@ -82,7 +82,7 @@ async fn basic(auth: &BasicAuth, namespace: &str, call: &mut Call<'_>) -> Result
         return Ok(());
     }
     let (mut stop, realm) = (Stop::from(UNAUTHORIZED), auth.realm.replace('\\', "\\\\").replace('"', "\\\""));
-    let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\"")).map_err(|_| UNAUTHORIZED)?;
+    let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\"").into_bytes()).map_err(|_| UNAUTHORIZED)?;
     stop.0.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     Err(stop)
 }
@@ -102,16 +102,16 @@ fn subrequest(auth: &ExternalAuth, server: &Upstream, call: &Call) -> Result<Req
     }
     headers.insert(HOST, server.tls.server_name.as_str().try_into()?);
     headers.insert(SUBREQUEST, HeaderValue::from_static("1"));
-    headers.insert("x-original-url", original_url(call).try_into()?);
+    headers.insert("x-original-url", original_url(call).into_bytes().try_into()?);
     headers.insert("x-original-method", call.head.method.as_str().try_into()?);
     headers.insert("x-forwarded-method", call.head.method.as_str().try_into()?);
     headers.insert("x-sent-from", HeaderValue::from_static("nginx-ingress-controller"));
     for name in ["x-original-uri", "x-forwarded-uri"] {
-        headers.insert(name, call.request_uri().try_into()?);
+        headers.insert(name, call.request_uri().as_bytes().try_into()?);
     }
     let redirect =
         auth.request_redirect.as_ref().map_or_else(|| call.request_uri().into(), |target| call.expand(target));
-    headers.insert("x-auth-request-redirect", redirect.try_into()?);
+    headers.insert("x-auth-request-redirect", redirect.into_bytes().try_into()?);
     Ok(request)
 }
 

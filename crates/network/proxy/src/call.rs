@@ -35,7 +35,8 @@ impl From<Failure> for Stop {
 
 impl Stop {
     pub(super) fn redirect(code: u16, location: String) -> Stop {
-        let (Ok(status), Ok(location)) = (StatusCode::from_u16(code), HeaderValue::try_from(location)) else {
+        let (Ok(status), Ok(location)) = (StatusCode::from_u16(code), HeaderValue::try_from(location.into_bytes()))
+        else {
             return BAD_RULE.into();
         };
         let mut response = Response::new(Body::default());

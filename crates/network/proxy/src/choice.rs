@@ -123,7 +123,10 @@ pub(super) fn remember(entry: &Entry, target: SocketAddr, is_https: bool, header
         let attributes =
             path.map_or_else(|| attributes.clone(), |path| attributes.replacen("Path=/", &format!("Path={path}"), 1));
         let secure = if is_https && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
-        headers.append(SET_COOKIE, HeaderValue::try_from(format!("{name}={text}{attributes}{secure}; HttpOnly")).ok()?);
+        headers.append(
+            SET_COOKIE,
+            HeaderValue::try_from(format!("{name}={text}{attributes}{secure}; HttpOnly").into_bytes()).ok()?,
+        );
     }
     Some(())
 }

@@ -48,7 +48,7 @@ fn add_permissions(cors: &Cors, [method, requested]: [Option<&HeaderValue>; 2], 
 fn set_list(headers: &mut HeaderMap, name: HeaderName, list: &[String], requested: Option<&HeaderValue>) {
     let value = match requested {
         Some(requested) if list.iter().any(|one| one == "*") => Some(requested.clone()),
-        _ => HeaderValue::try_from(list.join(", ")).ok().filter(|value| !value.is_empty()),
+        _ => HeaderValue::try_from(list.join(", ").into_bytes()).ok().filter(|value| !value.is_empty()),
     };
     if let Some(value) = value {
         headers.insert(name, value);

@@ -32,7 +32,7 @@ pub(super) fn is_framing(name: &HeaderName) -> bool {
 
 fn change_headers(changes: &HeaderChanges, headers: &mut HeaderMap) {
     let name = |name: &str| HeaderName::try_from(name).ok().filter(|name| !is_framing(name));
-    let parsed = |pair: &Pair| name(&pair.name).zip(HeaderValue::try_from(&pair.value).ok());
+    let parsed = |pair: &Pair| name(&pair.name).zip(HeaderValue::from_bytes(pair.value.as_bytes()).ok());
     changes.set.iter().filter_map(parsed).for_each(|(name, value)| drop(headers.insert(name, value)));
     for (name, value) in changes.add.iter().filter_map(parsed) {
         headers.append(name, value);
@@ -145,14 +145,15 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         Filter::Rewrite(to) => {
             call.head.uri = target(entry, to, &call.uri).parse().map_err(|_| BAD_RULE)?;
             if let Some(host) = &to.hostname {
-                call.head.headers.insert(HOST, HeaderValue::try_from(host).map_err(|_| BAD_RULE)?);
+                call.head.headers.insert(HOST, HeaderValue::from_bytes(host.as_bytes()).map_err(|_| BAD_RULE)?);
             }
         }
         Filter::RewriteTo(template) => rewrite(template, call)?,
         Filter::RequestHeaders(changes) => change_headers(changes, &mut call.head.headers),
         Filter::RequestTemplates(templates) => {
             for (name, template) in templates {
-                let pair = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(call.expand(template)).ok());
+                let pair =
+                    HeaderName::try_from(name).ok().zip(HeaderValue::try_from(call.expand(template).into_bytes()).ok());
                 let (name, value) = pair.ok_or(BAD_RULE)?;
                 call.head.headers.insert(name, value);
             }

@@ -4,7 +4,7 @@ use base64::Engine;
 use fairness::{Cache, Turns};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
+use sha2::Sha256;
 use std::time::Duration;
 
 /// The cost of some hashes grows with the square of the length.
@@ -28,7 +28,7 @@ impl Default for Checker {
 
 /// Apache's variant of MD5-crypt, the default of `htpasswd`. Rules: httpd.apache.org/docs/2.4/misc/password_encryptions.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
-    let md5 = |parts: &[&[u8]]| <[u8; 16]>::from(Md5::digest(&parts.concat()));
+    let md5 = |parts: &[&[u8]]| <[u8; 16]>::from(Md5::digest(parts.concat()));
     let alternate = md5(&[password, salt, password]);
     let mut first = [password, b"$apr1$", salt].concat();
     first.extend(alternate.iter().cycle().take(password.len()));

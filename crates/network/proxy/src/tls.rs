@@ -73,9 +73,10 @@ fn parse(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Failure> {
 }
 
 fn self_signed() -> Result<Arc<CertifiedKey>, Failure> {
-    let made = rcgen::generate_simple_self_signed(["ingress.invalid".to_string()])?;
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    Ok(Arc::new(CertifiedKey::from_der(vec![made.cert.der().clone()], key, &default_provider())?))
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new(["ingress.invalid".to_string()])?.self_signed(&pair)?;
+    let key = PrivateKeyDer::Pkcs8(pair.serialize_der().into());
+    Ok(Arc::new(CertifiedKey::from_der(vec![certificate.der().clone()], key, &default_provider())?))
 }
 
 impl Certificates {
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_version_1_certificate_is_served_with_its_own_key_only() {
-        let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+        let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::OrganizationName, "long enough for lengths of two bytes");
         let mut der = params.self_signed(&key).unwrap().der().to_vec();
@@ -282,7 +283,7 @@ mod tests {
             params.distinguished_name.push(rcgen::DnType::CommonName, name);
             params
         };
-        let key = || rcgen::KeyPair::generate().unwrap();
+        let key = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = rcgen::CertifiedIssuer::self_signed(authority("root"), key()).unwrap();
         let upper = rcgen::CertifiedIssuer::signed_by(authority("upper"), key(), &root).unwrap();
         let lower = rcgen::CertifiedIssuer::signed_by(authority("lower"), key(), &upper).unwrap();

@@ -47,8 +47,9 @@ fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     extend(value, vec![VERSION])
 }
 
-fn extend<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, out).expect("our own types serialise")
+fn extend<T: Serialize>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, &mut out).expect("our own types serialise");
+    out
 }
 
 pub(crate) fn invalid(what: &str, why: impl std::fmt::Display) -> io::Error {
@@ -423,11 +424,11 @@ mod tests {
     /// Builds before feature levels wrote none: they knew the first one.
     #[test]
     fn a_membership_without_levels_is_read() {
-        let read = membership_from(&postcard::to_stdvec(&first_image()).unwrap()).unwrap();
+        let read = membership_from(&postcard::to_vec(&first_image()).unwrap()).unwrap();
         assert_eq!(read, membership(1));
         // And those builds read what is written now.
         let read: MembershipImage = postcard::from_bytes(&extend_membership(&membership(7), Vec::new())).unwrap();
-        assert_eq!(postcard::to_stdvec(&read).unwrap(), postcard::to_stdvec(&first_image()).unwrap());
+        assert_eq!(postcard::to_vec(&read).unwrap(), postcard::to_vec(&first_image()).unwrap());
         let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::new(None, membership(3)) };
         assert_eq!(meta_from_bytes(&meta_to_bytes(&meta)).unwrap(), meta);
         assert!(membership_from(&[1]).unwrap_err().to_string().contains("membership"));

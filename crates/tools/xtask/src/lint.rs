@@ -19,7 +19,7 @@ pub(crate) fn run() -> Result<()> {
     }
     eprintln!("== clippy ({MINUTES})");
     let mut command = cargo(&setup);
-    command.args(["clippy", "--workspace", "--all-targets", "--locked", "--message-format=json"]);
+    command.args(["clippy", "--workspace", "--all-targets", "--locked", "--keep-going", "--message-format=json"]);
     // A lint that denies by default would stop the build in an exempt file.
     command.args(["--", "--cap-lints=warn"]);
     command.current_dir(root()).stderr(Stdio::inherit());

@@ -167,7 +167,9 @@ fn token(text: &str) -> Result<String, String> {
 }
 
 fn header_value(text: &str) -> Result<String, String> {
-    http::HeaderValue::try_from(text).map(|_| text.into()).map_err(|_| "must not have control characters".into())
+    http::HeaderValue::from_bytes(text.as_bytes())
+        .map(|_| text.into())
+        .map_err(|_| "must not have control characters".into())
 }
 
 fn annotations(object: Object<'_>) -> impl Iterator<Item = (&str, &str)> {

@@ -172,7 +172,7 @@ impl Lab<'_> {
             self.create(&ingress).await?;
         }
         let client = async |number: usize| {
-            for round in 0.. {
+            for round in 0..=usize::MAX {
                 let path = format!("/{}/{}", (round * N_CLIENTS + number) % N_PATHS, "y".repeat(4_000));
                 let name = if number < N_CLIENTS { "patterns" } else { "login" };
                 drop(self.status(&host(HOSTILE, name), &path, &format!("0:wrong-{number}-{round}")).await);

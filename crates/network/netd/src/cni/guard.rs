@@ -16,9 +16,7 @@ use rtnetlink::packet_route::tc::{
 };
 use std::net::{IpAddr, Ipv6Addr};
 
-// From linux/rtnetlink.h, linux/pkt_sched.h and linux/pkt_cls.h.
-const TCA_EGRESS_BLOCK: u16 = 14;
-const TC_H_MIN_INGRESS: u16 = 0xfff2;
+// From linux/pkt_cls.h.
 const TCA_BPF_OPS_LEN: u16 = 4;
 const TCA_BPF_OPS: u16 = 5;
 
@@ -92,16 +90,15 @@ fn program([a, b, c, d, e, f]: [u8; 6], addresses: &[IpNet]) -> Program {
 }
 
 pub(super) async fn attach(
-    host: &mut Handle,
+    host: &Handle,
     port: i32,
     hardware: [u8; 6],
     addresses: &[IpNet],
 ) -> Result<(), rtnetlink::Error> {
     let mut queue = TcMessage::with_index(port);
-    (queue.header.parent, queue.header.handle) = (TcHandle::INGRESS, TcHandle { major: 0xffff, minor: 0 });
-    let shared_filters = DefaultNla::new(TCA_EGRESS_BLOCK, crate::isolation::BLOCK.to_ne_bytes().into());
-    queue.attributes = vec![TcAttribute::Kind("clsact".into()), TcAttribute::Other(shared_filters)];
-    create(host, RouteNetlinkMessage::NewQueueDiscipline(queue)).await?;
+    (queue.header.parent, queue.header.handle) = (TcHandle::INGRESS, TcHandle::new(0xffff, 0));
+    queue.attributes = vec![TcAttribute::Kind("clsact".into()), TcAttribute::EgressBlock(crate::isolation::BLOCK)];
+    create(host, RouteNetlinkMessage::NewQdisc(queue)).await?;
     let program = program(hardware, addresses);
     let options = [
         TcFilterBpfOption::Other(DefaultNla::new(TCA_BPF_OPS_LEN, program.n_instructions().to_ne_bytes().into())),
@@ -109,21 +106,21 @@ pub(super) async fn attach(
         TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
     ];
     let mut filter = TcMessage::with_index(port);
-    filter.header.parent = TcHandle { major: 0xffff, minor: TC_H_MIN_INGRESS };
+    filter.header.parent = TcHandle::new(0xffff, TcHandle::MIN_INGRESS);
     // The priority and the protocol.
-    filter.header.info = TcHandle { major: 1, minor: (libc::ETH_P_ALL as u16).to_be() }.into();
+    filter.header.info = TcHandle::new(1, (libc::ETH_P_ALL as u16).to_be()).into();
     filter.attributes =
         vec![TcAttribute::Kind(TcFilterBpf::KIND.into()), TcAttribute::Options(options.map(TcOption::Bpf).into())];
-    create(host, RouteNetlinkMessage::NewTrafficFilter(filter)).await
+    create(host, RouteNetlinkMessage::NewFilter(filter)).await
 }
 
-async fn create(host: &mut Handle, message: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
+async fn create(host: &Handle, message: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
     let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
     let mut responses = host.request(request)?;
     while let Some(response) = responses.next().await {
-        if let NetlinkPayload::Error(error) = response.payload
-            && error.code.is_some()
+        if let NetlinkPayload::Error(error) = response?.payload
+            && !error.is_ack()
         {
             return Err(rtnetlink::Error::NetlinkError(error));
         }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use netplan::BRIDGE;
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
-use rtnetlink::packet_route::address::AddressHeaderFlags;
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridgePort, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use std::fs::File;
@@ -50,7 +50,7 @@ fn set(setting: &str, value: &str) -> io::Result<()> {
 }
 
 async fn add_port(name: &str, namespace: &File, mtu: u32, addresses: &[IpNet]) -> io::Result<()> {
-    let mut host = connect()?;
+    let host = connect()?;
     let [a, b, c, d, e, ..] = RandomState::new().hash_one(name).to_ne_bytes();
     let hardware = [LOCAL_UNICAST, a, b, c, d, e];
     let peer = LinkUnspec::new_with_name(INTERFACE)
@@ -58,18 +58,22 @@ async fn add_port(name: &str, namespace: &File, mtu: u32, addresses: &[IpNet]) -
         .mtu(mtu)
         .setns_by_fd(namespace.as_raw_fd())
         .build();
-    let pair = LinkVeth::new(name, INTERFACE).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+    let pair = LinkVeth::new(name, INTERFACE).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
     let pair = pair.mtu(mtu).controller(if_nametoindex(BRIDGE)?).build();
     host.link().add(pair).execute().await.map_err(failed("create the pod's interface"))?;
     // The port needs no address, and must not accept a pod's router advertisements.
     set(&format!("ipv6/conf/{name}/disable_ipv6"), "1")?;
     let index = if_nametoindex(name)?;
-    let guarded = super::guard::attach(&mut host, index.cast_signed(), hardware, addresses).await;
+    let guarded = super::guard::attach(&host, index.cast_signed(), hardware, addresses).await;
     guarded
         .map_err(failed("filter the pod's source addresses, which needs the kernel modules sch_ingress and cls_bpf"))?;
     // With hairpin mode, a pod reaches itself through its Service.
     let port = LinkBridgePort::new(index).hairpin(true).up().build();
     host.link().set_port(port).execute().await.map_err(failed("configure the bridge port"))
+}
+
+fn address_message(index: u32, address: &IpNet) -> AddressMessage {
+    AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(address.addr(), address.prefix_len()).build()
 }
 
 async fn configure(addresses: &[IpNet]) -> io::Result<()> {
@@ -80,15 +84,15 @@ async fn configure(addresses: &[IpNet]) -> io::Result<()> {
     set(&format!("ipv6/conf/{INTERFACE}/accept_dad"), "0")?;
     set(&format!("ipv6/conf/{INTERFACE}/router_solicitations"), "0")?;
     for address in addresses {
-        let mut request = pod.address().add(index, address.addr(), address.prefix_len());
+        let mut request = pod.address().add(address_message(index, address));
         if address.addr().is_ipv6() {
             set(&format!("ipv6/conf/{INTERFACE}/disable_ipv6"), "0")?;
-            request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+            request.message_mut().header.flags |= AddressHeaderFlags::NoDad;
         }
         request.execute().await.map_err(failed("add the pod's address"))?;
     }
     for index in [if_nametoindex("lo")?, index] {
-        let up = LinkUnspec::new_with_index(index).up().build();
+        let up = LinkUnspec::new_with_ifindex(index).up().build();
         pod.link().set(up).execute().await.map_err(failed("bring up the pod's interface"))?;
     }
     for address in addresses {
@@ -96,7 +100,7 @@ async fn configure(addresses: &[IpNet]) -> io::Result<()> {
             IpAddr::V4(via) => RouteMessageBuilder::<Ipv4Addr>::new().gateway(via).output_interface(index).build(),
             IpAddr::V6(via) => RouteMessageBuilder::<Ipv6Addr>::new().gateway(via).output_interface(index).build(),
         };
-        pod.route().add(route).execute().await.map_err(failed("add the pod's default route"))?;
+        pod.route().add_static(route).execute().await.map_err(failed("add the pod's default route"))?;
     }
     Ok(())
 }
@@ -117,15 +121,11 @@ pub(super) fn remove(namespace: &File, addresses: &[IpNet]) -> io::Result<()> {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         let (pod, index) = (connect()?, if_nametoindex(INTERFACE)?);
         for address in addresses {
-            let message = match address.addr() {
-                IpAddr::V4(v4) => {
-                    AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(v4, address.prefix_len()).build()
-                }
-                IpAddr::V6(v6) => {
-                    AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(v6, address.prefix_len()).build()
-                }
-            };
-            pod.address().del(message).execute().await.map_err(failed("remove the pod's address"))?;
+            pod.address()
+                .del(address_message(index, address))
+                .execute()
+                .await
+                .map_err(failed("remove the pod's address"))?;
         }
         Ok(())
     })
@@ -136,10 +136,10 @@ pub(super) fn delete_port(name: &str) -> io::Result<()> {
     let (Ok(index), Ok(bridge)) = (if_nametoindex(name), if_nametoindex(BRIDGE)) else { return Ok(()) };
     on_own_thread(async || {
         let host = connect()?;
-        let mut links = host.link().get().match_index(index).execute();
+        let mut links = host.link().dump().match_ifindex(index).execute();
         let link = links.try_next().await.map_err(failed("read the pod's port"))?;
         if link.is_some_and(|link| link.attributes.contains(&LinkAttribute::Controller(bridge))) {
-            host.link().del(index).execute().await.map_err(failed("delete the pod's port"))?;
+            host.link().del_ifindex(index).execute().await.map_err(failed("delete the pod's port"))?;
         }
         Ok(())
     })

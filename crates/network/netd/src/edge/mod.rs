@@ -184,7 +184,7 @@ fn respond(mut client: UnixStream, counts: &Counts, replaced: &Notify) -> io::Re
                     kill(nix::unistd::Pid::this(), Signal::SIGKILL)?;
                 }
             }
-            [SEND_COUNTS] => return client.write_all(&postcard::to_stdvec(&counts.all()).map_err(io::Error::other)?),
+            [SEND_COUNTS] => return client.write_all(&postcard::to_vec(&counts.all()).map_err(io::Error::other)?),
             _ => break,
         }
     }

@@ -67,7 +67,7 @@ impl Message {
         for _ in 0..pick(rng, &[0, 3, HEADERS_MAX]) {
             // Some names repeat.
             let name = HeaderName::try_from(format!("x-test-{}", rng.below(HEADERS_MAX))).unwrap();
-            headers.append(name, pick(rng, &["", "a", "a, b", "\"quoted\"; q=1", "é"]).try_into().unwrap());
+            headers.append(name, pick(rng, &["", "a", "a, b", "\"quoted\"; q=1", "é"]).as_bytes().try_into().unwrap());
         }
         let mut pieces = Vec::new();
         for _ in 0..rng.below(4) {

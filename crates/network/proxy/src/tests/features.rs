@@ -13,8 +13,8 @@ use objects::kinds::definition::id_of;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Revision, Value, ValueExt, json, registry};
 use parking_lot::Mutex;
+use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -157,8 +157,11 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, lab
 async fn backend(name: &'static str, identity: &Identity, received: Received) -> SocketAddr {
     let (mut roots, (chain, key), (listener, address)) = (RootCertStore::empty(), identity.der(), listener().await);
     roots.add(identity.ca.der().clone()).unwrap();
-    let verifier = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().unwrap();
-    let config = ServerConfig::builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), pki::tls::provider())
+        .allow_unauthenticated()
+        .build()
+        .unwrap();
+    let config = pki::tls::server_builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -264,7 +267,7 @@ async fn send(proxy: &mut Proxy, identity: &Identity, request: &str) -> String {
     let headers = String::from_iter(words[4..].iter().map(|header| format!("{header}\r\n")));
     let close = if headers.contains("Upgrade") { "" } else { "Connection: close\r\n" };
     let text = format!("{} /{path} HTTP/1.1\r\nHost: {host}\r\n{headers}{close}\r\n", words[2]);
-    let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer));
+    let builder = pki::tls::client_builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer));
     let (config, name) = match transport.split_once(':') {
         None if transport == "grpc" => return call_grpc(stream, words[3]).await,
         None => return exchange(stream, &text).await,

@@ -104,8 +104,8 @@ features:
     rules: [{backendRefs: [{name: websocket, port: 80}]}]
     checks: {"http 80 GET x.test/ Connection:Upgrade Upgrade:websocket": [" 101 ", "upgrade: websocket"]}
   HTTPRouteBackendRequestHeaderModification:
-    rules: [{backendRefs: [{name: a, port: 80, filters: [{type: RequestHeaderModifier, requestHeaderModifier: {add: [{name: x-new, value: "1"}], remove: [x-old]}}]}]}]
-    checks: {"http 80 GET x.test/ X-Old:1": ['"x-new": "1"', not x-old]}
+    rules: [{backendRefs: [{name: a, port: 80, filters: [{type: RequestHeaderModifier, requestHeaderModifier: {add: [{name: x-new, value: é}], remove: [x-old]}}]}]}]
+    checks: {"http 80 GET x.test/ X-Old:1": ['"x-new": "\xc3\xa9"', not x-old]}
   HTTPRouteBackendTimeout:
     rules: [{timeouts: {backendRequest: 100ms}, backendRefs: *a}]
     checks: {http 80 GET x.test/hang: [" 504 "]}

@@ -9,7 +9,7 @@ use objects::json;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,8 +28,11 @@ impl Identity {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, "ca");
-        let (ca, key) =
-            (CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap(), KeyPair::generate().unwrap());
+        let (ca, key) = (
+            CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let certificate = CertificateParams::new(["backend.test".into()]).unwrap().signed_by(&key, &ca).unwrap();
         Identity { ca, certificate, key }
     }
@@ -49,9 +52,12 @@ impl Identity {
     async fn backend(&self, is_tls: bool) -> SocketAddr {
         let (mut roots, (chain, key), (listener, address)) = (RootCertStore::empty(), self.der(), listener().await);
         roots.add(self.ca.der().clone()).unwrap();
-        let verifier = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().unwrap();
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), pki::tls::provider())
+            .allow_unauthenticated()
+            .build()
+            .unwrap();
         let mut config =
-            ServerConfig::builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
+            pki::tls::server_builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
         config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         tokio::spawn(async move {
@@ -117,7 +123,7 @@ impl ServerCertVerifier for AnyServer {
 
 /// The response to a GET over TLS. It is empty if the handshake fails.
 async fn get(fixture: &Fixture, identity: Option<&Identity>) -> String {
-    let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer));
+    let builder = pki::tls::client_builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer));
     let config = match identity.map(Identity::der) {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
         None => builder.with_no_client_auth(),

@@ -93,7 +93,7 @@ impl Target {
             let (name, value) = (header.text("name"), header.text("value"));
             let wrong = |error: String| format!("header {name:?} cannot be sent: {error}");
             let field: HeaderName = name.parse().map_err(|error| wrong(format!("{error}")))?;
-            all.append(field, value.parse().map_err(|error| wrong(format!("{error}")))?);
+            all.append(field, HeaderValue::from_bytes(value.as_bytes()).map_err(|error| wrong(format!("{error}")))?);
         }
         let authority = self.authority();
         for (field, ours) in [(HOST, authority.as_str()), (USER_AGENT, "kube-probe/1.36"), (ACCEPT, "*/*")] {
@@ -194,6 +194,8 @@ mod tests {
             ["connection: close", "host: example.org", "user-agent: kube-probe/1.36", "x-a: 1", "x-a: 2"]
         );
         assert!(headers("fd00::9", json!([])).contains(&"host: [fd00::9]:80".into()));
+        let accented = target("h", "/").request(&[json!({"name": "A", "value": "é"})]).unwrap();
+        assert_eq!(accented.headers()["a"].as_bytes(), "é".as_bytes());
         let error = target("h", "/").request(&[json!({"name": "A", "value": "b\nc"})]).unwrap_err();
         assert!(error.starts_with("header \"A\" cannot be sent"), "{error}");
         assert_eq!(target("h", "healthz").shown(), "Get \"http://h:80/healthz\"");

@@ -39,7 +39,7 @@ impl store::Proposer for Masters {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
         let txn = Txn { stamp: NOW, ..txn };
-        meter::count_entry(within(None, || postcard::to_stdvec(&txn).unwrap().len()));
+        meter::count_entry(within(None, || postcard::to_vec(&txn).unwrap().len()));
         let apply = |master: &Arc<Published>| master.change(|state| state.apply(LEADER, &txn));
         let [applied, ..] = within(Stage::Apply, || self.states.each_ref().map(apply));
         within(None, || self.events.lock().extend(applied.events));

@@ -155,11 +155,11 @@ pub(super) fn apply_change(
         return Ok(Err("it changes the kind or the namespace".into()));
     }
     filled.inspect(|filled| unset::clear(object, filled, &original));
-    let unknown;
-    match crate::accept::mutated(served, attempt.view, object.take()) {
-        Ok(accepted) => (*object, unknown) = accepted,
+    let (accepted, unknown) = match crate::accept::mutated(served, attempt.view, object.take()) {
+        Ok(result) => result,
         Err(status) => return Ok(Err(status.message)),
-    }
+    };
+    *object = accepted;
     attempt.translate(object, served, false)?;
     if Object::of(object).kind() == served.kind.kind && attempt.request.subresource != "status" {
         (served.kind.default)(object);
