@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Component, Path, PathBuf};
 
+/// Without this file, the loader does not find a library in a directory that only `ld.so.conf` names.
+const LOADER_CACHE: &str = "/etc/ld.so.cache";
+
 /// One thing in an image's file system.
 #[derive(Clone, Debug)]
 pub enum Entry {
@@ -166,6 +169,9 @@ pub fn program(path: &Path, name: &str) -> Result<Vec<Entry>, Error> {
         let places = places(Path::new(library), path, &Path::new("/").join(name));
         entries.extend(places.iter().map(|to| Entry::File { from: library.into(), to: to.display().to_string() }));
     }
+    if entries.len() > 1 && Path::new(LOADER_CACHE).exists() {
+        entries.push(Entry::File { from: LOADER_CACHE.into(), to: LOADER_CACHE.into() });
+    }
     Ok(entries)
 }
 
@@ -238,6 +244,12 @@ mod tests {
         assert_eq!(of("/opt/e/bin/../lib/./libz.so"), [Path::new("/lib/libz.so")]);
         assert_eq!(of("/opt/e/bin/libz.so"), [Path::new("/bin/libz.so"), Path::new("/opt/e/bin/libz.so")]);
         assert_eq!(of("/usr/lib/x/../libc.so"), [Path::new("/usr/lib/libc.so")]);
+    }
+
+    #[test]
+    fn a_program_comes_with_the_index_of_its_libraries() {
+        let entries = program(&std::env::current_exe().unwrap(), "test").unwrap();
+        assert!(entries.iter().any(|entry| matches!(entry, Entry::File { to, .. } if to == LOADER_CACHE)));
     }
 
     #[test]
