@@ -6,7 +6,8 @@ use super::ingress::{ingress, rule};
 use super::lab::{Family, Lab, cluster_ips, object};
 use super::probe::{Client, check, round};
 use serde_json::json;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::io::{Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use testkit::eventually;
@@ -46,12 +47,20 @@ impl Path {
 }
 
 /// Flushes the rules of worker-1 while it cannot restore them.
-fn check_without_rules(lab: &Lab, open: &[Path], closed: &[Path]) {
+fn without_rules<T>(lab: &Lab, work: impl FnOnce() -> T) -> T {
     lab.cluster.dev(&["kill", "worker-1"]);
     lab.shell("worker-1", "nft flush ruleset");
-    let leaks = Vec::from_iter(closed.iter().filter(|path| path.delivers()).map(|path| &path.receiver));
-    let outages = Vec::from_iter(open.iter().filter(|path| !path.delivers()).map(|path| &path.receiver));
+    let result = work();
     lab.cluster.dev(&["start", "worker-1"]);
+    result
+}
+
+fn check_without_rules(lab: &Lab, open: &[Path], closed: &[Path]) {
+    let (leaks, outages) = without_rules(lab, || {
+        let leaks = Vec::from_iter(closed.iter().filter(|path| path.delivers()).map(|path| &path.receiver));
+        let outages = Vec::from_iter(open.iter().filter(|path| !path.delivers()).map(|path| &path.receiver));
+        (leaks, outages)
+    });
     assert!(leaks.is_empty(), "packets reached {leaks:?}");
     assert!(outages.is_empty(), "no packets reached {outages:?}");
 }
@@ -92,6 +101,59 @@ pub(super) fn no_pod_sends_plain_text(lab: &Lab) {
     let is_from_pod = |frame: &Vec<u8>| frame[12..14] == [8, 0] && frame[26..30] == source.unwrap();
     assert!(!frames.iter().any(is_from_pod), "a pod's packet crossed the switch in plain text");
     eventually("datagrams with the rules", || to_node(2).delivers());
+}
+
+/// The pod's node keeps its rules, so the pod's connections to the other host stay open.
+pub(super) fn no_host_replies_in_plain_text(lab: &Lab) {
+    const SECRET: &[u8] = b"for the pod only";
+    let mut flows = Vec::new();
+    let mut connections = Vec::new();
+    let mut between_hosts = Vec::new();
+    for source in lab.pod_ips("client-3") {
+        let address = lab.node_ip(1, Family::of(source));
+        let path = Path::new(lab, "client-3", &lab.on_node(1), address);
+        eventually("a datagram", || path.delivers());
+        path.sender.send_to(b"?", path.receiver.local_addr().unwrap()).unwrap();
+        let (_, seen) = path.receiver.recv_from(&mut [0; 4]).unwrap();
+        assert_eq!(seen.ip(), lab.node_ip(3, Family::of(source)));
+        flows.push((path, seen));
+
+        let listener = lab.on_node(1).enter(|| TcpListener::bind((address, 0)).unwrap());
+        let client = lab.in_pod("client-3").connect(listener.local_addr().unwrap()).unwrap();
+        connections.push((client, listener.accept().unwrap().0));
+
+        let bind = |worker: u8| {
+            let address = lab.node_ip(worker, Family::of(source));
+            lab.on_node(worker).enter(|| UdpSocket::bind((address, 0)).unwrap())
+        };
+        let receiver = bind(3);
+        receiver.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        between_hosts.push(Path { sender: bind(1), receiver });
+    }
+    let frames = capture(lab, || {
+        without_rules(lab, || {
+            for (path, seen) in &flows {
+                // The larger one is fragmented. The kernel may report the drop.
+                for size in [1, 200] {
+                    path.receiver.send_to(&SECRET.repeat(size), seen).ok();
+                }
+                // The error about a closed port quotes the datagram.
+                path.sender.send_to(SECRET, (path.receiver.local_addr().unwrap().ip(), 9)).unwrap();
+            }
+            for (_, server) in &mut connections {
+                server.write_all(SECRET).unwrap();
+            }
+            assert!(between_hosts.iter().all(Path::delivers), "the hosts' own traffic was dropped");
+        })
+    });
+    let has_secret = |frame: &Vec<u8>| frame.windows(SECRET.len()).any(|window| window == SECRET);
+    assert_eq!(frames.iter().filter(|frame| has_secret(frame)).count(), 0, "frames with a reply in plain text");
+    for (client, _) in &mut connections {
+        let mut received = [0; SECRET.len()];
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        client.read_exact(&mut received).expect("the retransmission through the tunnel");
+        assert_eq!(received, SECRET);
+    }
 }
 
 /// Neither the proxy's node nor the backend's has its rules.

@@ -1,14 +1,20 @@
 //! Compiles rules about Ethernet frames into a classic BPF program for a `tc` filter. See tc-bpf(8).
 
 use ipnet::IpNet;
+use netplan::nft::Family;
 use nix::libc::{
-    self, BPF_ABS, BPF_ALU, BPF_AND, BPF_B, BPF_H, BPF_JA, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W,
+    self, BPF_ABS, BPF_ALU, BPF_AND, BPF_B, BPF_H, BPF_JA, BPF_JEQ, BPF_JGE, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W,
 };
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The most values of one test, because a conditional jump has eight bits.
 pub(crate) const VALUES_MAX: usize = 255;
 pub(crate) const ICMPV6: u32 = 58;
+const ETHERNET_HEADER_BYTES: u32 = 14;
+/// The offsets at which the kernel provides a packet's EtherType and its IP header.
+const PROTOCOL_OFFSET: u32 = (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL).cast_unsigned();
+const IP_HEADER_OFFSET: u32 = libc::SKF_NET_OFF.cast_unsigned();
 
 /// A number in a frame.
 #[derive(Clone, Copy)]
@@ -25,8 +31,17 @@ pub(crate) const PACKET_MARK: Field = Field::word((libc::SKF_AD_OFF + libc::SKF_
 #[derive(Clone)]
 pub(crate) struct Test {
     field: Field,
+    comparison: u32,
     values: Vec<u32>,
     is_negated: bool,
+}
+
+impl std::ops::Not for Test {
+    type Output = Test;
+
+    fn not(self) -> Test {
+        Test { is_negated: !self.is_negated, ..self }
+    }
 }
 
 impl Field {
@@ -52,11 +67,15 @@ impl Field {
 
     /// There must be at most `VALUES_MAX` values.
     pub(crate) fn is_one_of(self, values: &[u32]) -> Test {
-        Test { field: self, values: values.to_vec(), is_negated: false }
+        Test { field: self, comparison: BPF_JEQ, values: values.to_vec(), is_negated: false }
     }
 
     pub(crate) fn is_not(self, value: u32) -> Test {
-        Test { is_negated: true, ..self.is(value) }
+        !self.is(value)
+    }
+
+    pub(crate) fn is_at_least(self, value: u32) -> Test {
+        Test { comparison: BPF_JGE, ..self.is(value) }
     }
 }
 
@@ -82,6 +101,23 @@ impl Side {
         let mut tests = vec![if network.addr().is_ipv4() { is_ipv4() } else { is_ipv6() }];
         tests.extend(has_address(self.offset(network.addr()), network));
         tests
+    }
+
+    /// The address on this side is one of the `addresses` in `family`. `None` if there are none.
+    ///
+    /// More addresses than one test can hold are matched by their common prefix, which bounds the program.
+    pub(crate) fn is_among(self, addresses: &BTreeSet<IpAddr>, family: Family) -> Option<Vec<Test>> {
+        let sorted = Vec::from_iter(addresses.iter().copied().filter(|address| Family::of(*address) == family));
+        let (first, last) = (*sorted.first()?, sorted.last()?);
+        let mut supernets = std::iter::successors(Some(IpNet::from(first)), IpNet::supernet);
+        let common = supernets.find(|network| network.contains(last))?;
+        let mut tests = self.is_in(common);
+        if sorted.len() <= VALUES_MAX {
+            let last_word = Field::word(self.offset(first) + u32::from(common.max_prefix_len() / 8) - 4);
+            let values = Vec::from_iter(sorted.iter().filter_map(|address| words(*address).pop()));
+            tests.push(last_word.is_one_of(&values));
+        }
+        Some(tests)
     }
 }
 
@@ -148,14 +184,14 @@ pub(crate) struct Program(Vec<Instruction>);
 impl Program {
     pub(crate) fn add_rule(&mut self, tests: &[Test], action: Action) {
         let mut exits = Vec::new();
-        for Test { field, values, is_negated } in tests {
+        for Test { field, comparison, values, is_negated } in tests {
             self.0.push(plain(BPF_LD | field.size | BPF_ABS, field.offset));
             if field.mask != u32::MAX {
                 self.0.push(plain(BPF_ALU | BPF_AND | BPF_K, field.mask));
             }
             for (i, value) in values.iter().enumerate() {
                 let skip_if_true = (values.len() - i) as u8;
-                self.0.push(Instruction { code: BPF_JMP | BPF_JEQ | BPF_K, skip_if_true, operand: *value });
+                self.0.push(Instruction { code: BPF_JMP | comparison | BPF_K, skip_if_true, operand: *value });
             }
             if *is_negated {
                 self.0.push(plain(BPF_JMP | BPF_JA, 1));
@@ -168,6 +204,19 @@ impl Program {
         for exit in exits {
             self.0[exit].operand = (next_rule - exit - 1) as u32;
         }
+    }
+
+    /// Makes the program work also on interfaces without Ethernet headers. No rule may test a MAC address.
+    pub(crate) fn for_any_link(mut self) -> Program {
+        let is_load = |code: u32| [BPF_B, BPF_H, BPF_W].iter().any(|size| code == BPF_LD | size | BPF_ABS);
+        for Instruction { operand, .. } in self.0.iter_mut().filter(|instruction| is_load(instruction.code)) {
+            if *operand == ETHER_TYPE.offset {
+                *operand = PROTOCOL_OFFSET;
+            } else if *operand != PACKET_MARK.offset {
+                *operand = IP_HEADER_OFFSET + *operand - ETHERNET_HEADER_BYTES;
+            }
+        }
+        self
     }
 
     pub(crate) fn n_instructions(&self) -> u16 {
@@ -219,9 +268,12 @@ pub(crate) mod fixture {
 
     pub(crate) fn run(program: &Program, frame: &[u8], mark: u32) -> Action {
         let load = |offset: u32, n_bytes: usize| {
-            if offset == PACKET_MARK.offset {
-                return mark;
-            }
+            let offset = match offset {
+                _ if offset == PACKET_MARK.offset => return mark,
+                PROTOCOL_OFFSET => ETHER_TYPE.offset,
+                IP_HEADER_OFFSET.. => offset - IP_HEADER_OFFSET + ETHERNET_HEADER_BYTES,
+                _ => offset,
+            };
             frame[offset as usize..][..n_bytes].iter().fold(0, |number, byte| number << 8 | u32::from(*byte))
         };
         let mut next = 0;
@@ -236,7 +288,8 @@ pub(crate) mod fixture {
                 0x30 => register = load(operand, 1),
                 0x54 => register &= operand,
                 0x15 if register == operand => next += usize::from(skip_if_true),
-                0x15 => {}
+                0x35 if register >= operand => next += usize::from(skip_if_true),
+                0x15 | 0x35 => {}
                 0x05 => next += operand as usize,
                 0x06 if operand == Action::Drop.code() => return Action::Drop,
                 0x06 => return Action::Pass,

@@ -17,6 +17,16 @@ pub(crate) struct Interface {
     pub(crate) mtu: u32,
     #[serde(default)]
     addr_info: Vec<Address>,
+    /// The bridge, bond or VRF that it belongs to.
+    master: Option<String>,
+}
+
+impl Interface {
+    /// Whether the host can route packets through it. A bridge's port has only a link-local address.
+    pub(crate) fn is_routable(&self) -> bool {
+        let is_link_local = |address: &Address| matches!(address.local, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        self.addr_info.iter().any(|address| self.master.is_none() || !is_link_local(address))
+    }
 }
 
 #[derive(Deserialize)]

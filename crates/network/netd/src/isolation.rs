@@ -2,7 +2,8 @@
 //!
 //! A small table marks every packet from or to a pod. Two `tc` filters, which no flush of nftables removes, drop the
 //! unmarked packets of isolated pods. One is on the bridge's ports, and sees what pods receive. The other is on the
-//! bridge's own interface, and sees what the host routes. It also keeps packets inside an encrypted pod network.
+//! bridge's own interface, and sees what the host routes. It also keeps packets inside an encrypted pod network. The
+//! module `host_replies` relies on the same mark.
 //!
 //! The table is separate so that a worker of the previous release, which replaces only the main tables, keeps it.
 
@@ -10,6 +11,7 @@ use crate::Error;
 use crate::bpf::{self, Action, Field, ICMPV6, IPV6_NEXT_HEADER, PACKET_MARK, Program, Side};
 use crate::command::{batch, exists, run};
 use crate::host::{Interface, has_interface, interfaces};
+use crate::host_replies::{Hosts, ReplyFilters};
 use ipnet::{IpNet, Ipv6Net};
 use netplan::BRIDGE;
 use netplan::nft::Family;
@@ -34,27 +36,19 @@ pub(crate) struct Limits {
     pub(crate) destinations: Option<Vec<IpNet>>,
     /// Whether a pod's packet passes nftables before it reaches the bridge's own interface, which needs `br_netfilter`.
     pub(crate) covers_bridge: bool,
+    /// Present if this host must not reply to other nodes' pods in plain text.
+    pub(crate) hosts: Option<Hosts>,
 }
 
 impl Limits {
+    /// Whether the bridge needs no filters.
     fn is_empty(&self) -> bool {
         self.isolated.is_empty() && self.destinations.is_none()
     }
 }
 
-/// A family with more addresses than one test can hold is dropped by their common prefix, which bounds the program.
 fn drop_addresses(addresses: &BTreeSet<IpAddr>, side: Side, program: &mut Program) {
-    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.iter().partition(|address| address.is_ipv4());
-    for sorted in [v4, v6] {
-        let (Some(first), Some(last)) = (sorted.first(), sorted.last()) else { continue };
-        let mut supernets = std::iter::successors(Some(IpNet::from(*first)), IpNet::supernet);
-        let Some(common) = supernets.find(|network| network.contains(last)) else { continue };
-        let mut tests = side.is_in(common);
-        if sorted.len() <= bpf::VALUES_MAX {
-            let last_word = Field::word(side.offset(*first) + u32::from(common.max_prefix_len() / 8) - 4);
-            let values = Vec::from_iter(sorted.iter().filter_map(|address| bpf::words(*address).pop()));
-            tests.push(last_word.is_one_of(&values));
-        }
+    for tests in Family::ALL.into_iter().filter_map(|family| side.is_among(addresses, family)) {
         program.add_rule(&tests, Action::Drop);
     }
 }
@@ -106,11 +100,30 @@ fn bridge_program(limits: &Limits) -> Program {
     program
 }
 
-fn table(is_wanted: bool) -> String {
+/// The packets that the table marks.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Marked {
+    #[default]
+    Nothing,
+    Pods,
+    PodsAndHost,
+}
+
+impl Marked {
+    fn n_rules(self) -> usize {
+        match self {
+            Marked::Nothing => 0,
+            Marked::Pods => 2,
+            Marked::PodsAndHost => 3,
+        }
+    }
+}
+
+fn table(marked: Marked) -> String {
     let mut script = String::new();
     for f in Family::ALL {
         script += &format!("add table {f} {TABLE}\ndelete table {f} {TABLE}\n");
-        if !is_wanted {
+        if marked == Marked::Nothing {
             continue;
         }
         script += &format!(
@@ -120,12 +133,15 @@ fn table(is_wanted: bool) -> String {
              add chain {f} {TABLE} to_pods {{ type filter hook postrouting priority 400; }}\n\
              add rule {f} {TABLE} to_pods oifname \"{BRIDGE}\" meta mark set meta mark | {MARK:#x}\n"
         );
+        if marked == Marked::PodsAndHost {
+            script += &format!("add rule {f} {TABLE} to_pods oifname != \"lo\" meta mark 0 meta mark set {MARK:#x}\n");
+        }
     }
     script
 }
 
 /// The kind of each interface's queue for filters.
-fn queues(shown: &str) -> BTreeMap<&str, &str> {
+pub(crate) fn queues(shown: &str) -> BTreeMap<&str, &str> {
     let queues = shown.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
         ["qdisc", kind, "ffff:", "dev", interface, ..] => Some((interface, kind)),
         _ => None,
@@ -172,18 +188,19 @@ async fn join_block(ports: &[Interface], queues: &BTreeMap<&str, &str>) -> Vec<S
 pub(crate) struct Isolation {
     /// What the filters are known to enforce. An earlier worker may have left them.
     filtered: Option<Limits>,
-    has_table: bool,
+    replies: ReplyFilters,
+    marked: Marked,
 }
 
 impl Isolation {
     /// Whether the kernel has the rules that it should have.
     pub(crate) async fn is_intact(&self) -> bool {
-        if !self.has_table {
+        if self.marked == Marked::Nothing {
             return true;
         }
         for family in Family::ALL {
             let listed = run("nft", &["list", "table", &family.to_string(), TABLE], "").await;
-            if !listed.is_ok_and(|rules| rules.matches("meta mark set").count() == 2) {
+            if !listed.is_ok_and(|rules| rules.matches("meta mark set").count() == self.marked.n_rules()) {
                 return false;
             }
         }
@@ -198,13 +215,24 @@ impl Isolation {
                 Err(error) => tracing::warn!(%error, "cannot remove the filters of the bridge; retrying"),
             }
         }
-        let is_needed = !limits.is_empty() || self.filtered.as_ref() != Some(limits);
-        let had_table = std::mem::replace(&mut self.has_table, is_needed);
-        if is_whole || had_table != self.has_table { table(self.has_table) } else { String::new() }
+        let marked = if self.replies.prepare(limits.hosts.as_ref()).await {
+            Marked::PodsAndHost
+        } else if !limits.is_empty() || self.filtered.as_ref() != Some(limits) {
+            Marked::Pods
+        } else {
+            Marked::Nothing
+        };
+        let before = std::mem::replace(&mut self.marked, marked);
+        if is_whole || before != marked { table(marked) } else { String::new() }
     }
 
     /// Call this once the transaction is in effect. After an error, the next inspection tries again.
     pub(crate) async fn complete(&mut self, limits: &Limits, is_inspecting: bool) -> Result<(), Error> {
+        let bridge = self.filter_bridge(limits, is_inspecting).await;
+        bridge.and(self.replies.complete(limits.hosts.as_ref(), is_inspecting).await)
+    }
+
+    async fn filter_bridge(&mut self, limits: &Limits, is_inspecting: bool) -> Result<(), Error> {
         let is_current = self.filtered.as_ref() == Some(limits) && !is_inspecting;
         if limits.is_empty() || is_current || !has_interface(BRIDGE) {
             return Ok(());

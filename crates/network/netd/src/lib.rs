@@ -17,6 +17,7 @@ pub mod encryption;
 mod firewall;
 mod health;
 mod host;
+mod host_replies;
 pub mod input;
 mod isolation;
 pub mod mtu;
@@ -301,6 +302,7 @@ impl Daemon {
             self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
             self.settings.stub_domains = cluster.settings.stub_domains.clone();
         }
+        self.limits.hosts = self.encryption.rules.as_ref().and_then(|rules| host_replies::Hosts::of(rules, &self.api));
         self.settings.suspects = self.prober.plan(cluster, &self.node, self.host_is_stale);
         let namespaces =
             pods.iter().flat_map(|(name, local)| local.pod.addresses.iter().map(|ip| (*ip, name.0.to_string())));

@@ -52,6 +52,7 @@ fn after_an_upgrade() {
         scenarios![switch::ipv6_and_a_workers_relay_carry_the_tunnel],
         scenarios![switch::tunnels_need_neither_masters_nor_workers],
         scenarios![missing_rules::no_pod_sends_plain_text],
+        scenarios![missing_rules::no_host_replies_in_plain_text],
         scenarios![missing_rules::the_proxy_sends_no_plain_text],
         scenarios![switch::forged_plain_and_revoked_senders_reach_no_pod],
     ];

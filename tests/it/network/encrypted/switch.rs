@@ -75,6 +75,9 @@ pub(super) fn on_and_off_under_load(lab: &Lab) {
             std::thread::sleep(Duration::from_secs(1));
         });
         println!("{command}: {n_requests} requests, none failed");
+        let filters =
+            "for link in $(ip -brief link | cut -d' ' -f1 | cut -d@ -f1); do tc filter show dev $link egress; done";
+        eventually("the filters of the host", || lab.shell("worker-1", filters).contains("pref 47710") == is_encrypted);
         for (client, ip, ports) in paths.iter().filter(|(client, ..)| client.name != "outside") {
             let frames = capture(lab, || request(client, (*ip, ports[0]).into()));
             assert_eq!(has_marker(&frames), !is_encrypted, "{command}: {} -> {ip}:{}", client.name, ports[0]);

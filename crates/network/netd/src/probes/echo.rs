@@ -12,7 +12,7 @@ const REPLY_V4: u8 = 0;
 const REQUEST_V6: u8 = 128;
 const REPLY_V6: u8 = 129;
 /// The header, the time and the tag.
-const MESSAGE_BYTES: usize = 24;
+pub(crate) const MESSAGE_BYTES: usize = 24;
 /// Probes wait here while the kernel looks for a dead neighbour, and must leave room for the others.
 const SEND_BUFFER_BYTES: usize = 4 << 20;
 

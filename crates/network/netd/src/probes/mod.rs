@@ -2,7 +2,7 @@
 //!
 //! Their kernels respond, so a node whose worker restarts is not suspected. `netplan::suspicion` has the rules.
 
-mod echo;
+pub(crate) mod echo;
 
 use crate::nft_netlink::Reader;
 use netplan::Cluster;
