@@ -43,6 +43,7 @@ fn build(setup: &setup::Setup, release: &Release) -> Result<PathBuf> {
         std::fs::remove_dir_all(&source)?;
     }
     export(commit, &[], &source)?;
+    link_sandbox_statically(&source)?;
 
     let mut build = cargo(setup);
     build.args(["build", "--release", "--workspace", "--locked", "--bin", "balsa"]);
@@ -60,6 +61,16 @@ fn build(setup: &setup::Setup, release: &Release) -> Result<PathBuf> {
     std::fs::remove_file(built)?;
     std::fs::remove_dir_all(&source)?;
     Ok(kept)
+}
+
+/// The sandbox of version 0.6 cannot start if the host's `libgcc_s` is in a directory that only `ld.so.conf` names.
+fn link_sandbox_statically(source: &Path) -> Result<()> {
+    let script = source.join("crates/node/runtime/build.rs");
+    let text = std::fs::read_to_string(&script)?;
+    Ok(std::fs::write(
+        script,
+        text.replace(r#""-Cpanic=abort""#, r#""-Cpanic=abort", "-Ctarget-feature=+crt-static""#),
+    )?)
 }
 
 /// Writes these paths of a commit, or else all, into `directory`.
