@@ -2,9 +2,11 @@
 //!
 //! An object is absent only if the storage says so. Every other failure is an error.
 
+mod upload;
 mod xml;
 
 pub use rusty_s3::Credentials;
+pub use upload::{PART_BYTES, Upload};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -13,18 +15,17 @@ use http::{Method, Request, Response, StatusCode, Uri, header};
 use md5::{Digest, Md5};
 use rusty_s3::{S3Action, UrlStyle};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 
 pub const DEFAULT_REGION: &str = "us-east-1";
-const PART_BYTES: u64 = 16 << 20;
 /// How long a signature is valid, which allows for clocks that differ.
 const SIGNED_FOR: Duration = Duration::from_secs(3_600);
-/// A page has up to 1,000 names.
-const PAGES_MAX: usize = 100;
+/// S3 can return a page without names before the last one.
+const EMPTY_PAGES_MAX: usize = 100;
+/// Doubles with each retry.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// No error has a URL, because that contains a signature.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,7 @@ pub enum Error {
     #[error("cannot reach the storage: {0}")]
     Unreachable(io::Error),
     /// `region` is the bucket's region, if the response names it.
-    #[error("the storage responded with {status} {code}")]
+    #[error("the storage responded with {status} {code}{}", remedy(*status, code))]
     Rejected { status: StatusCode, code: String, region: Option<String> },
     #[error("the storage sent no valid {0}")]
     Malformed(&'static str),
@@ -62,12 +63,48 @@ pub struct Bucket {
     pub credentials: Credentials,
     pub call: outbound::Call,
     pub connector: Connector,
+    pub pool: outbound::Pool,
+    /// How often a request is repeated after a failure that S3 documents as temporary.
+    pub n_retries: u32,
+}
+
+/// An entry of a list.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Object {
+    /// Without the location's prefix.
+    pub name: String,
+    pub bytes: u64,
 }
 
 struct Page {
-    /// Without the location's prefix.
-    names: Vec<String>,
+    objects: Vec<Object>,
     next: Option<String>,
+}
+
+fn remedy(status: StatusCode, code: &str) -> &'static str {
+    match code {
+        "NoSuchBucket" => "; create the bucket, or correct the URL",
+        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "; check the access key, its secret and the region",
+        "AccessDenied" => {
+            "; the access key must be allowed to list, read, write and delete, and the clock must be correct"
+        }
+        "RequestTimeTooSkewed" => "; correct this host's clock",
+        _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => "; the storage is full",
+        _ => "",
+    }
+}
+
+impl Error {
+    fn is_temporary(&self) -> bool {
+        match self {
+            Error::Unreachable(_) => true,
+            Error::Rejected { status, code, .. } => {
+                [429, 500, 502, 503, 504].contains(&status.as_u16())
+                    || ["InternalError", "RequestTimeout", "SlowDown"].contains(&code.as_str())
+            }
+            Error::Url | Error::Malformed(_) | Error::File(_) => false,
+        }
+    }
 }
 
 pub fn direct() -> Connector {
@@ -117,9 +154,25 @@ fn parse_page(body: &[u8], prefix: &str) -> Option<Page> {
         let key = key.replace('+', " ");
         percent_encoding::percent_decode_str(&key).decode_utf8_lossy().strip_prefix(prefix).map(String::from)
     };
-    let names = document.all("Contents/Key").map(name).collect::<Option<_>>()?;
-    let next = document.first("NextContinuationToken").filter(|token| !token.is_empty()).map(String::from);
-    Some(Page { names, next })
+    let names: Vec<String> = document.all("Contents/Key").map(name).collect::<Option<_>>()?;
+    let sizes: Vec<u64> = document.all("Contents/Size").map(|size| size.parse().ok()).collect::<Option<_>>()?;
+    let next = match document.first("IsTruncated") {
+        Some("true") => Some(document.first("NextContinuationToken")?),
+        Some(_) => None,
+        None => document.first("NextContinuationToken"),
+    };
+    if names.len() != sizes.len() {
+        return None;
+    }
+    let objects = names.into_iter().zip(sizes).map(|(name, bytes)| Object { name, bytes }).collect();
+    Some(Page { objects, next: next.map(String::from) })
+}
+
+fn unless_absent<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Rejected { status: StatusCode::NOT_FOUND, code, .. }) if code == "NoSuchKey" => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 impl Bucket {
@@ -143,9 +196,63 @@ impl Bucket {
             }
         }
         let request = request.method(method).body(body).map_err(|_| Error::Url)?;
-        let connection = (self.connector)(request.uri().clone());
-        let response = self.call.send_over(connection, request).await.map_err(Error::Unreachable)?;
-        rejection(&response).map_or(Ok(response), Err)
+        self.exchange(request).await
+    }
+
+    /// Every request of this crate can be repeated.
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+        let mut n_retries = 0;
+        loop {
+            let connection = (self.connector)(request.uri().clone());
+            let sent = self.pool.send(&self.call, &self.location.endpoint, connection, request.clone()).await;
+            let error = match sent {
+                Ok(response) => match rejection(&response) {
+                    Some(error) => error,
+                    None => return Ok(response),
+                },
+                Err(error) => Error::Unreachable(error),
+            };
+            if n_retries == self.n_retries || !error.is_temporary() {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_PAUSE * (1 << n_retries)).await;
+            n_retries += 1;
+        }
+    }
+
+    /// `None` if the storage reports that there is no such object.
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        let url = self.signer()?.get_object(Some(&self.credentials), &self.key(name)).sign(SIGNED_FOR);
+        Ok(unless_absent(self.send(Method::GET, url, Bytes::new()).await)?.map(Response::into_body))
+    }
+
+    /// The bytes from `first` to `last`, or fewer at the end of the object, and the size of the object.
+    pub async fn get_range(&self, name: &str, first: u64, last: u64) -> Result<Option<(Bytes, u64)>, Error> {
+        let url = self.signer()?.get_object(Some(&self.credentials), &self.key(name)).sign(SIGNED_FOR);
+        let request = Request::get(url.as_str()).header(header::RANGE, format!("bytes={first}-{last}"));
+        let request = request.body(Bytes::new()).map_err(|_| Error::Url)?;
+        let Some(response) = unless_absent(self.exchange(request).await)? else { return Ok(None) };
+        let n_bytes = response.body().len() as u64;
+        let range = response.headers().get(header::CONTENT_RANGE).and_then(|value| value.to_str().ok());
+        let size = match range {
+            Some(range) => range.rsplit_once('/').and_then(|(_, size)| size.parse::<u64>().ok()),
+            // The range covers the object.
+            None => (first == 0).then_some(n_bytes),
+        };
+        match size {
+            Some(size) if size.min(last.saturating_add(1)).checked_sub(first) == Some(n_bytes) => {
+                Ok(Some((response.into_body(), size)))
+            }
+            _ => Err(Error::Malformed("range of the object")),
+        }
+    }
+
+    /// Returns the storage's own time, if it sends one.
+    pub async fn put(&self, name: &str, body: Bytes) -> Result<Option<SystemTime>, Error> {
+        let url = self.signer()?.put_object(Some(&self.credentials), &self.key(name)).sign(SIGNED_FOR);
+        let response = self.send(Method::PUT, url, body).await?;
+        let date = response.headers().get(header::DATE).and_then(|value| value.to_str().ok());
+        Ok(date.and_then(|date| httpdate::parse_http_date(date).ok()))
     }
 
     /// The same bucket, addressed in the region that an error has named.
@@ -159,15 +266,9 @@ impl Bucket {
 
     /// Whether a small object exists. It is read, because the response to `HEAD` has no error code.
     pub async fn has(&self, name: &str) -> Result<bool, Error> {
-        let url = self.signer()?.get_object(Some(&self.credentials), &self.key(name)).sign(SIGNED_FOR);
-        match self.send(Method::GET, url, Bytes::new()).await {
-            Ok(_) => Ok(true),
-            Err(Error::Rejected { status: StatusCode::NOT_FOUND, code, .. })
-                if ["NoSuchKey", "NoSuchBucket"].contains(&code.as_str()) =>
-            {
-                Ok(false)
-            }
-            Err(error) => Err(error),
+        match self.get(name).await {
+            Err(Error::Rejected { status: StatusCode::NOT_FOUND, code, .. }) if code == "NoSuchBucket" => Ok(false),
+            found => Ok(found?.is_some()),
         }
     }
 
@@ -185,63 +286,35 @@ impl Bucket {
     /// Whether any name starts with `start`.
     pub async fn has_any(&self, start: &str) -> Result<bool, Error> {
         let page = self.page(start, None).await?;
-        Ok(!page.names.is_empty() || page.next.is_some())
+        Ok(!page.objects.is_empty() || page.next.is_some())
     }
 
-    /// The names that start with `start`. More than `names_max` are an error.
-    pub async fn list(&self, start: &str, names_max: usize) -> Result<Vec<String>, Error> {
-        let (mut names, mut token) = (Vec::new(), None);
-        for _ in 0..PAGES_MAX {
+    /// The objects whose names start with `start`. More than `objects_max` are an error.
+    pub async fn objects(&self, start: &str, objects_max: usize) -> Result<Vec<Object>, Error> {
+        let mut objects = Vec::new();
+        let mut token = None;
+        let mut n_empty = 0;
+        while objects.len() <= objects_max && n_empty < EMPTY_PAGES_MAX {
             let page = self.page(start, token).await?;
-            names.extend(page.names);
-            if names.len() > names_max {
-                break;
-            }
+            n_empty += usize::from(page.objects.is_empty());
+            objects.extend(page.objects);
             token = page.next;
-            if token.is_none() {
-                return Ok(names);
+            if token.is_none() && objects.len() <= objects_max {
+                return Ok(objects);
             }
         }
         Err(Error::Malformed("list of objects; it is too long"))
     }
 
+    /// The names of those objects.
+    pub async fn list(&self, start: &str, names_max: usize) -> Result<Vec<String>, Error> {
+        Ok(self.objects(start, names_max).await?.into_iter().map(|object| object.name).collect())
+    }
+
+    /// Deleting an object that does not exist is no error.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
         let url = self.signer()?.delete_object(Some(&self.credentials), &self.key(name)).sign(SIGNED_FOR);
-        self.send(Method::DELETE, url, Bytes::new()).await.map(drop)
-    }
-
-    /// The copy appears completely or not at all.
-    pub async fn upload(&self, name: &str, path: &Path) -> Result<(), Error> {
-        let (signer, key, credentials) = (self.signer()?, self.key(name), Some(&self.credentials));
-        let file = tokio::fs::File::open(path).await.map_err(Error::File)?;
-        let url = signer.create_multipart_upload(credentials, &key).sign(SIGNED_FOR);
-        let created = self.send(Method::POST, url, Bytes::new()).await?;
-        let created = xml::Document::parse(created.body(), "InitiateMultipartUploadResult");
-        let id = created.as_ref().and_then(|created| created.first("UploadId")).ok_or(Error::Malformed("UploadId"))?;
-        let sent = self.send_parts(&key, id, file).await;
-        if sent.is_err() {
-            let url = signer.abort_multipart_upload(credentials, &key, id).sign(SIGNED_FOR);
-            drop(self.send(Method::DELETE, url, Bytes::new()).await);
-        }
-        sent
-    }
-
-    async fn send_parts(&self, key: &str, id: &str, mut file: tokio::fs::File) -> Result<(), Error> {
-        let (signer, credentials, mut tags) = (self.signer()?, Some(&self.credentials), Vec::new());
-        for number in 1..=u16::MAX {
-            let mut part = Vec::new();
-            if (&mut file).take(PART_BYTES).read_to_end(&mut part).await.map_err(Error::File)? == 0 {
-                break;
-            }
-            let url = signer.upload_part(credentials, key, number, id).sign(SIGNED_FOR);
-            let sent = self.send(Method::PUT, url, part.into()).await?;
-            let tag = sent.headers().get(header::ETAG).and_then(|tag| tag.to_str().ok());
-            tags.push(tag.ok_or(Error::Malformed("ETag"))?.to_string());
-        }
-        let completion = signer.complete_multipart_upload(credentials, key, id, tags.iter().map(String::as_str));
-        let url = completion.sign(SIGNED_FOR);
-        let body = completion.body().map_err(|_| Error::Malformed("ETag"))?;
-        self.send(Method::POST, url, body.into()).await.map(drop)
+        unless_absent(self.send(Method::DELETE, url, Bytes::new()).await).map(drop)
     }
 }
 
@@ -260,7 +333,15 @@ mod tests {
         });
         tokio::spawn(axum::serve(listener, router).into_future());
         let (credentials, call) = (Credentials::new("a", "b"), outbound::Call::within(Duration::from_secs(60)));
-        Bucket { location, region: DEFAULT_REGION.into(), credentials, call, connector: direct() }
+        Bucket {
+            location,
+            region: DEFAULT_REGION.into(),
+            credentials,
+            call,
+            connector: direct(),
+            pool: Default::default(),
+            n_retries: 0,
+        }
     }
 
     #[tokio::test]
@@ -280,7 +361,8 @@ mod tests {
     #[tokio::test]
     async fn a_list_that_cannot_be_read_is_not_empty() {
         const ENDLESS: &str = "<ListBucketResult><NextContinuationToken>t</NextContinuationToken></ListBucketResult>";
-        for body in ["", "<html/>", "<ListBucketResult><Contents>", ENDLESS] {
+        const CUT: &str = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+        for body in ["", "<html/>", "<ListBucketResult><Contents>", ENDLESS, CUT] {
             bucket(move |_| (200, body)).await.list("", 10).await.unwrap_err();
         }
     }
@@ -288,8 +370,10 @@ mod tests {
     #[test]
     fn keys_are_decoded_if_the_storage_has_encoded_them() {
         let names = |encoding: &str, key: &str| {
-            let body = format!("<ListBucketResult>{encoding}<Contents><Key>{key}</Key></Contents></ListBucketResult>");
-            parse_page(body.as_bytes(), "a b/").map(|page| page.names)
+            let body = format!(
+                "<ListBucketResult>{encoding}<Contents><Key>{key}</Key><Size>1</Size></Contents></ListBucketResult>"
+            );
+            parse_page(body.as_bytes(), "a b/").map(|page| Vec::from_iter(page.objects.into_iter().map(|one| one.name)))
         };
         assert_eq!(names("<EncodingType>url</EncodingType>", "a+b%2Fc%2B").unwrap(), ["c+"]);
         assert_eq!(names("", "a b/c+%41&amp;").unwrap(), ["c+%41&"]);
@@ -310,6 +394,36 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "abc").unwrap();
         bucket(strict).await.upload("file", file.path()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_upload_in_parts_accepts_the_root_element_of_rclone() {
+        let bucket =
+            bucket(|_| (200, "<InitiateMultipartUpload><UploadId>u</UploadId></InitiateMultipartUpload>")).await;
+        let mut upload = bucket.start_upload("file");
+        upload.add_part("a".into()).await.unwrap();
+        upload.finish("b".into()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_temporary_failure_is_repeated() {
+        use std::sync::atomic::{AtomicUsize, Ordering};
+        for (status, expected) in [(503, 2), (403, 1)] {
+            let n_requests = Arc::new(AtomicUsize::new(0));
+            let counted = n_requests.clone();
+            let reply =
+                move |_: &_| if counted.fetch_add(1, Ordering::Relaxed) == 0 { (status, "") } else { (200, "") };
+            let result = Bucket { n_retries: 3, ..bucket(reply).await }.put("file", Bytes::new()).await;
+            assert_eq!((result.is_ok(), n_requests.load(Ordering::Relaxed)), (status == 503, expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_range_that_the_storage_ignores_is_an_error() {
+        let bucket = bucket(|_| (200, "contents")).await;
+        assert_eq!(bucket.get_range("file", 0, 99).await.unwrap(), Some(("contents".into(), 8)));
+        bucket.get_range("file", 0, 3).await.unwrap_err();
+        bucket.get_range("file", 2, 9).await.unwrap_err();
     }
 
     #[tokio::test]

@@ -31,14 +31,17 @@ fn unescape(text: &str) -> Option<String> {
 }
 
 impl Document {
-    /// `None` unless `body` is a complete document whose root element is `root`.
+    /// `None` unless `body` is a complete document whose root element has a name that starts with `root`.
     pub(crate) fn parse(body: &[u8], root: &str) -> Option<Document> {
         let (mut open, mut text, mut leaves) = (Vec::new(), String::new(), Vec::new());
         for token in Tokenizer::from(str::from_utf8(body).ok()?.trim_start()) {
             match token.ok()? {
                 Token::ElementStart { local, .. } => {
                     let name = local.as_str();
-                    if (open.is_empty() && name != root) || open.len() == DEPTH_MAX || name.len() > NAME_BYTES_MAX {
+                    if (open.is_empty() && !name.starts_with(root))
+                        || open.len() == DEPTH_MAX
+                        || name.len() > NAME_BYTES_MAX
+                    {
                         return None;
                     }
                     open.push(name);

@@ -30,6 +30,8 @@ async fn open(config: &S3) -> Result<Bucket> {
         credentials,
         call: outbound::Call::within(REQUEST_MAX),
         connector: s3_client::direct(),
+        pool: outbound::Pool::default(),
+        n_retries: 2,
     })
 }
 

@@ -45,7 +45,8 @@ impl Probe {
             region => region.into(),
         };
         let call = outbound::Call { trust, ..outbound::Call::within(REQUEST_MAX) };
-        Ok(Probe(Bucket { location: location(setting("RESTIC_REPOSITORY"))?, region, credentials, call, connector }))
+        let location = location(setting("RESTIC_REPOSITORY"))?;
+        Ok(Probe(Bucket { location, region, credentials, call, connector, pool: Default::default(), n_retries: 0 }))
     }
 
     /// The bucket, addressed in its region, and whether it has the repository's `config`.
