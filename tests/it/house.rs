@@ -9,7 +9,8 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 19] = [
+const BRAINS: [&str; 20] = [
+    "backup-catalog",
     "volume-moves",
     "volume-mover",
     "mesh",

@@ -9,6 +9,7 @@ use super::s3::{Fault, KEY, Server};
 use crate::cluster::{Cluster, IMAGE, mark, processes};
 use nix::libc::{EIO, ENOSPC};
 use objects::volumes::SNAPSHOT_GROUP;
+use objects::volumes::backup::VERIFY_NOW;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,6 +44,7 @@ enum Interruption {
 #[derive(Clone, Copy, Debug)]
 struct Case {
     operation: Operation,
+    source: &'static str,
     step: Step,
     interruption: Interruption,
 }
@@ -50,24 +52,24 @@ struct Case {
 fn cases() -> Vec<Case> {
     use Interruption::*;
     let mut cases = Vec::new();
-    for operation in Operation::ALL {
+    // A `local` volume is read in place only if its disk has no room for a copy.
+    for operation in Operation::ALL.into_iter().filter(|operation| *operation != Operation::BackUpDirectory) {
         let mut all = vec![Terminate, Kill, Reboot, Withdraw, MovePod, Errno(EIO), Errno(ENOSPC)];
         if operation.steps().contains(&Step::OpenRepository) {
             all.extend([DeleteSecret, S3(Fault::Status(403)), S3(Fault::Status(500)), S3(Fault::Stall)]);
         }
         for &step in operation.steps() {
-            cases.extend(all.iter().map(|&interruption| Case { operation, step, interruption }));
+            let sources: &[&str] = match operation {
+                Operation::BackUpCopy | Operation::Verify => &["sized", "local"],
+                Operation::BackUpMount | Operation::Release => &["csi"],
+                _ => &["sized"],
+            };
+            for &source in sources {
+                cases.extend(all.iter().map(|&interruption| Case { operation, source, step, interruption }));
+            }
         }
     }
     cases
-}
-
-fn source_of(operation: Operation) -> &'static str {
-    match operation {
-        Operation::BackUpDirectory => "local",
-        Operation::BackUpMount | Operation::Release => "csi",
-        _ => "sized",
-    }
 }
 
 /// Whether the counters are of one moment.
@@ -91,7 +93,7 @@ impl Bench<'_> {
         let container = json!({"name": "c", "image": IMAGE, "command": command, "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
         let hooks = json!({"balsa.dev/backup-before": PAUSE, "balsa.dev/backup-after": "rm -f /tmp/pause"});
         // A copy must be consistent by itself.
-        let annotations = if name == "sized" { json!({}) } else { hooks };
+        let annotations = if name == "csi" { hooks } else { json!({}) };
         self.cluster.user(
             name,
             name,
@@ -150,7 +152,7 @@ impl Bench<'_> {
     }
 
     /// Returns the trigger of a backup.
-    fn start(&self, operation: Operation, arm: impl Fn()) -> String {
+    fn start(&self, Case { operation, source, .. }: Case, arm: impl Fn()) -> String {
         let cluster = self.cluster;
         if matches!(operation, Operation::Delete | Operation::Expand | Operation::Unpublish) {
             self.create_target("16Mi", json!({}));
@@ -171,7 +173,11 @@ impl Bench<'_> {
                 super::sized::create_content(cluster, "target", "Delete", json!({"volumeHandle": handle}));
             }
             Operation::BackUpCopy | Operation::BackUpDirectory | Operation::BackUpMount => {
-                return start_backup(cluster, source_of(operation));
+                return start_backup(cluster, source);
+            }
+            Operation::Verify => {
+                let revision = cluster.json(&["get", "pvc", source])["metadata"]["resourceVersion"].take();
+                cluster.patch(&format!("pvc/{source}"), json!({"metadata": {"annotations": {VERIFY_NOW: revision}}}));
             }
             Operation::Delete => self.delete(&["pod,pvc", "target"]),
             Operation::Expand => {
@@ -203,8 +209,8 @@ impl Bench<'_> {
         std::fs::write(&ledger, std::fs::read_to_string(&ledger).unwrap().replace(boot.trim(), "earlier")).unwrap();
     }
 
-    fn interrupt(&self, Case { operation, step, interruption }: Case, go_on: impl Fn()) {
-        let (cluster, source) = (self.cluster, source_of(operation));
+    fn interrupt(&self, Case { operation, source, step, interruption }: Case, go_on: impl Fn()) {
+        let cluster = self.cluster;
         let is_backup = operation.steps().contains(&Step::Upload);
         match interruption {
             Interruption::Terminate | Interruption::Kill | Interruption::Reboot => {
@@ -290,8 +296,8 @@ impl Bench<'_> {
         });
     }
 
-    fn finish(&self, Case { operation, interruption, .. }: Case, trigger: &str) {
-        let (cluster, source) = (self.cluster, source_of(operation));
+    fn finish(&self, Case { operation, source, interruption, .. }: Case, trigger: &str) {
+        let cluster = self.cluster;
         if !trigger.is_empty() {
             let status = until_backup_ends(cluster, source, trigger);
             if !status.error.is_empty() {
@@ -323,6 +329,9 @@ impl Bench<'_> {
                 let counters = self.try_counters("target").unwrap();
                 assert!(is_consistent(&counters), "{counters:?}");
             }
+            Operation::Verify => eventually("the end of the verification", || {
+                cluster.json(&["get", "pvc", source])["metadata"]["labels"][objects::volumes::JOB].is_null()
+            }),
             Operation::Expand => eventually("the expansion, or its cause", || {
                 cluster.json(&["get", "pvc", "target"])["status"]["capacity"]["storage"] == "32Mi"
                     || cluster.events().contains("restart the pod")
@@ -370,7 +379,7 @@ impl Bench<'_> {
     }
 
     fn run(&self, case: Case, rng: &mut stdx::Rng) {
-        let (source, reached) = (source_of(case.operation), self.faults.join("reached"));
+        let (source, reached) = (case.source, self.faults.join("reached"));
         let synced = self.until_written(source, 0);
         let moment = if rng.chance(1, 3) { "after" } else { "before" };
         let text = if let Interruption::Errno(number) = case.interruption { number.to_string() } else { "hold".into() };
@@ -378,7 +387,7 @@ impl Bench<'_> {
         let delay = if rng.chance(1, 2) { Some(Duration::from_millis(rng.below(400))) } else { None };
         println!("{case:?} {moment} {delay:?}");
         let arm = || runtime::files::replace(&self.faults.join(format!("{:?}.{moment}", case.step)), &text).unwrap();
-        let trigger = self.start(case.operation, arm);
+        let trigger = self.start(case, arm);
         // The driver may be unable to grow a mounted ext4, so the later steps never come.
         let cannot_grow = || case.operation == Operation::Expand && self.cluster.events().contains("restart the pod");
         eventually("the step", || reached.exists() || cannot_grow());

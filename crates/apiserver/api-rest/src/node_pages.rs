@@ -25,7 +25,7 @@ fn page_of(subresource: &str, proxied: Option<&str>) -> Option<Page> {
 
 pub(crate) async fn serve(front: &Front, mut request: Request, proxied: Option<&str>) -> Result<Response, Status> {
     let Some(page) = page_of(&request.subresource, proxied) else {
-        let why = "a node's proxy serves only pods, network, metrics, metrics/{cadvisor,probes,resource,slis} and stats/summary";
+        let why = "a node's proxy serves only pods, network, volumes, metrics, metrics/{cadvisor,probes,resource,slis} and stats/summary";
         return Err(Status::new(404, "NotFound", why));
     };
     if request.verb != Verb::Get {

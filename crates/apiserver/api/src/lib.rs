@@ -7,6 +7,7 @@
 mod accept;
 mod access;
 pub mod admission;
+pub mod backup_policy;
 mod calls;
 mod connect;
 mod constraints;
@@ -23,6 +24,7 @@ mod outcome;
 mod read;
 mod replay;
 mod request;
+mod restore_plan;
 mod review;
 pub mod roles;
 mod step;

@@ -6,15 +6,14 @@ use crate::disruption;
 use objects::kinds::node::Summary;
 use objects::storage::{self, Claim, DataSource, SELECTED_NODE};
 use objects::views::{Object, PersistentVolume, PersistentVolumeClaim, Pod, VolumeSnapshotContent, Workload};
+use objects::volumes::moves::REPLACED;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, backup};
 use objects::{Key, Record, Timestamp, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use volume_moves::Request;
+use volume_moves::{CLAIMS_MAX, Request};
 
-/// The switch is one transaction, and the volumes are copied at the same time.
-const CLAIMS_MAX: usize = 16;
 const PODS_MAX: usize = 256;
 /// The length of each list of messages.
 const MESSAGES_MAX: usize = 20;
@@ -38,6 +37,10 @@ pub struct Plan<'a> {
     /// The move can start, but it stops no pod while one of these lasts.
     pub delays: Vec<String>,
     pub warnings: Vec<String>,
+    /// The node of a restore that the scheduler does not choose.
+    pub to: Option<&'a str>,
+    /// A restore replaces data that exists.
+    pub replaces_data: bool,
 }
 
 impl<'a> Member<'a> {
@@ -60,14 +63,18 @@ impl<'a> Member<'a> {
         self.volume.view::<PersistentVolume>().spec().csi().volume_handle()
     }
 
-    /// The ID of the claim's latest backup.
-    pub fn backup(&self) -> Result<Option<String>, objects::stored::Unreadable> {
-        if self.claim.annotation(backup::SECRET).is_none() {
-            return Ok(None);
+    /// Whether the claim may have a backup. After a restore of the cluster, only its repository knows.
+    pub fn has_backup(&self, view: &View) -> Result<bool, objects::stored::Unreadable> {
+        let trust = trust::Trust::of(view).unwrap_or_default();
+        if self.claim.annotation(backup::SECRET).is_none() && trust.backups.destination.is_none() {
+            return Ok(false);
         }
-        let id = backup::Status::of(&self.claim.value())?.id;
-        let is_id = (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        Ok(if is_id { Some(id) } else { None })
+        let may_be_unrecorded = trust.backups.was_restored() && crate::backup_policy::of(self.claim, view).is_ok();
+        Ok(backup::is_id(&backup::Status::of(&self.claim.value())?.id) || may_be_unrecorded)
+    }
+
+    pub fn is_missing(&self) -> bool {
+        self.volume.annotation(volumes::moves::MISSING).is_some()
     }
 }
 
@@ -185,7 +192,7 @@ impl<'a> Plan<'a> {
                 let claims = claims.iter().filter(|key| seen.insert(key)).filter_map(|key| view.get(key));
                 let members = claims.filter(|claim| !is_ephemeral(claim)).filter_map(|claim| Member::of(claim, view));
                 for member in members.filter(|member| member.node() == first.node()) {
-                    if is_restore && member.backup() == Ok(None) {
+                    if is_restore && member.has_backup(view) == Ok(false) {
                         self.abandoned.push(member.claim.key.clone());
                     } else {
                         self.members.push(member);
@@ -196,7 +203,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn check_pods(&mut self, view: &View, now: Timestamp) {
+    pub(crate) fn check_pods(&mut self, view: &View, now: Timestamp) {
         for pod in self.pods.iter().filter(|pod| pod.header.deletion.is_none()) {
             self.blockers.extend(pod_blocker(pod, view));
             for volume in pod.view::<Pod>().spec().volumes().iter().filter(|volume| volume.host_path().is_set()) {
@@ -209,7 +216,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn check_copies(&mut self, view: &View) {
+    pub(crate) fn check_copies(&mut self, view: &View) {
         for Member { claim, .. } in &self.members {
             if claim.header.labels.contains_key(JOB) {
                 self.delays.push(format!("a backup of claim {} is running", claim.key.name));
@@ -238,12 +245,27 @@ impl<'a> Plan<'a> {
         }
         self.check_pods(view, now);
         self.check_copies(view);
+        for member in self.members.iter().filter(|member| member.is_missing()) {
+            self.blockers.push(format!("the data of claim {} is missing; restore it first", member.claim.key.name));
+        }
+    }
+
+    fn check_backups(&mut self, view: &View) {
+        for member in &self.members {
+            let name = &member.claim.key.name;
+            match member.has_backup(view) {
+                Ok(true) => {}
+                Ok(false) => self.blockers.push(format!("claim {name} has no backup")),
+                Err(why) => self.blockers.push(format!("claim {name}: {why}")),
+            }
+        }
     }
 
     /// The blockers that concern the request of a restore, but not its plan: the node must be retired first.
     pub fn check_retired(&mut self, view: &View) {
         let node = self.from;
-        if !is_lost(node, view) || !trust::Trust::of(view).is_some_and(|trust| trust.has_retired(node)) {
+        let is_retired = is_lost(node, view) && trust::Trust::of(view).is_some_and(|trust| trust.has_retired(node));
+        if !is_retired && !self.replaces_data && self.to != Some(node) {
             self.blockers.push(format!("node {node} is not retired; run `balsa node retire --lost {node}`"));
         }
     }
@@ -255,11 +277,15 @@ impl<'a> Plan<'a> {
             let blockers = vec![format!("claim {name} is not bound to a volume of the class local or sized")];
             return Some(Plan { blockers, ..Plan::default() });
         };
-        if request.is_met_on(first.node()) {
+        let is_repeated = matches!(request, Request::Replace(text) if first.volume.annotation(REPLACED) == Some(text));
+        if request.is_met_on(first.node()) || is_repeated {
             return None;
         }
         let mut plan = Plan { from: first.node(), ..Plan::default() };
-        plan.gather(first, request.is_restore(), view);
+        match request {
+            Request::Replace(text) => plan.add_replaced(first, text, view, now),
+            _ => plan.gather(first, request.is_restore(), view),
+        }
         if plan.members.len() > CLAIMS_MAX || plan.pods.len() > PODS_MAX {
             let why = format!(
                 "more than {CLAIMS_MAX} claims or {PODS_MAX} pods would move together; stop their workloads first"
@@ -274,16 +300,10 @@ impl<'a> Plan<'a> {
                 plan.blockers.push(format!("claim {} or its volume is being deleted", claim.key.name));
             }
         }
-        if !request.is_restore() {
-            plan.check_move(request, view, now);
-        } else if first.backup() == Ok(None) {
-            plan.blockers.push(format!("claim {name} has no backup"));
-        } else {
-            for member in &plan.members {
-                if let Err(why) = member.backup() {
-                    plan.blockers.push(format!("claim {}: {why}", member.claim.key.name));
-                }
-            }
+        match request {
+            Request::To(_) | Request::From(_) => plan.check_move(request, view, now),
+            Request::Restore(_) => plan.check_backups(view),
+            Request::Replace(_) => {}
         }
         for messages in [&mut plan.blockers, &mut plan.delays, &mut plan.warnings] {
             messages.truncate(MESSAGES_MAX);

@@ -109,6 +109,9 @@ pub struct ExpiryWarning(pub String);
 /// A connection that fails when its certificate is withdrawn.
 pub type CertifiedStream = Revocable<Stream>;
 
+/// The start of the paths through which workers transfer the backups of volumes.
+const BACKUP_JOBS: &str = "/backups/v1/jobs/";
+
 /// Whether a path belongs to the image registry.
 pub fn is_registry_path(path: &str) -> bool {
     path == "/v2" || path.starts_with("/v2/")
@@ -327,7 +330,7 @@ async fn connection(stream: Stream, client: Client, served: Served, mut stop: wa
         if client.on_listener {
             request.extensions_mut().insert(OnListener);
         }
-        if is_registry_path(request.uri().path()) {
+        if is_registry_path(request.uri().path()) || request.uri().path().starts_with(BACKUP_JOBS) {
             client.is_transferring.notify_one();
         }
         router.clone().call(request)

@@ -27,10 +27,24 @@ pub struct Pieces {
     n_layers: u64,
 }
 
+/// The layers of all images.
+pub fn layers(view: &View) -> Result<BTreeSet<Digest>, Error> {
+    Ok(Catalog::of(view, "")?.layers_of_images())
+}
+
 impl Pieces {
     pub fn of(registry: &Arc<Registry>, view: &View) -> Result<Pieces, Error> {
-        let pins = Catalog::of(view, "")?.layers_of_images().into_iter().map(|digest| registry.files.pin(digest));
-        Ok(Pieces { registry: registry.clone(), pending: Some(pins.collect()), current: None, offset: 0, n_layers: 0 })
+        Ok(Pieces::of_layers(registry, layers(view)?))
+    }
+
+    pub fn of_layers(registry: &Arc<Registry>, digests: impl IntoIterator<Item = Digest>) -> Pieces {
+        let pins = digests.into_iter().map(|digest| registry.files.pin(digest));
+        Pieces { registry: registry.clone(), pending: Some(pins.collect()), current: None, offset: 0, n_layers: 0 }
+    }
+
+    /// The layers that the pieces so far have begun.
+    pub fn n_layers(&self) -> u64 {
+        self.n_layers
     }
 
     fn open(&self, digest: Digest) -> Result<LayerFile, Error> {

@@ -48,7 +48,7 @@ fn nonce(counter: [u8; 8]) -> Nonce {
 impl Key {
     pub const ID_BYTES: usize = 16;
 
-    pub(crate) fn new(material: &[u8; 32]) -> Key {
+    pub fn new(material: &[u8; 32]) -> Key {
         let digest = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, material), b"balsa key id");
         let id = hex::encode(&digest.as_ref()[..Key::ID_BYTES / 2]);
         let (root, salt) = (hkdf::Salt::new(hkdf::HKDF_SHA256, b"balsa").extract(material), random());

@@ -1,6 +1,6 @@
 //! The monitoring pages that a worker serves.
 
-/// One page. All but `Worker` and the two of the network correspond to a page of the kubelet.
+/// One page. All but `Worker`, `Volumes` and the two of the network correspond to a page of the kubelet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// The metrics of the worker, its ingress proxy, its containers and their volumes.
@@ -20,10 +20,12 @@ pub enum Page {
     Network,
     /// The same, after the paths to idle peers were checked too.
     NetworkCheck,
+    /// The bytes that each built-in volume takes on the disk, by its handle, in JSON.
+    Volumes,
 }
 
 impl Page {
-    const ALL: [Page; 10] = [
+    const ALL: [Page; 11] = [
         Page::Worker,
         Page::Resource,
         Page::Kubelet,
@@ -34,6 +36,7 @@ impl Page {
         Page::Pods,
         Page::Network,
         Page::NetworkCheck,
+        Page::Volumes,
     ];
 
     /// The name by which a master requests the page.
@@ -49,6 +52,7 @@ impl Page {
             Page::Pods => "pods",
             Page::Network => "network",
             Page::NetworkCheck => "network-check",
+            Page::Volumes => "volumes",
         }
     }
 
@@ -69,6 +73,7 @@ impl Page {
             "/pods" => Some(Page::Pods),
             "/network" => Some(Page::Network),
             "/network/check" => Some(Page::NetworkCheck),
+            "/volumes" => Some(Page::Volumes),
             _ => None,
         }
     }
@@ -84,7 +89,7 @@ impl Page {
 
     /// The media type of the response.
     pub fn content_type(self) -> &'static str {
-        if matches!(self, Page::Summary | Page::Pods | Page::Network | Page::NetworkCheck) {
+        if matches!(self, Page::Summary | Page::Pods | Page::Network | Page::NetworkCheck | Page::Volumes) {
             "application/json"
         } else {
             "text/plain; version=0.0.4; charset=utf-8"

@@ -11,6 +11,7 @@ use rustls::pki_types::ServerName;
 use std::io::{Error, ErrorKind, Result};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 pub type Body = UnsyncBoxBody<Bytes, Error>;
 
@@ -41,6 +42,12 @@ pub struct Client {
     trust: Box<dyn Fn() -> Result<Trust> + Send + Sync>,
     server_name: Option<&'static str>,
     kept: Mutex<Vec<Kept>>,
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
 }
 
 impl Client {
@@ -74,14 +81,19 @@ impl Client {
         Some(kept.swap_remove(position).sender)
     }
 
-    async fn connect(&self, address: &str) -> Result<SendRequest<Body>> {
+    /// A connection on which the caller speaks HTTP itself.
+    pub async fn open(&self, address: &str) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
         let uri: Uri = crate::parse_url(&format!("https://{address}"))?;
         let name = self.server_name.unwrap_or(crate::host_and_port(&uri).0).to_string();
         let name = ServerName::try_from(name).map_err(Error::other)?;
         let stream = crate::connect(&uri).await?;
         // TLS reads 4 KiB at a time.
         let stream = tokio::io::BufReader::with_capacity(64 << 10, stream);
-        let stream = tokio_rustls::TlsConnector::from((self.trust)()?.0).connect(name, stream).await?;
+        tokio_rustls::TlsConnector::from((self.trust)()?.0).connect(name, stream).await
+    }
+
+    async fn connect(&self, address: &str) -> Result<SendRequest<Body>> {
+        let stream = self.open(address).await?;
         let (sender, connection) = handshake(hyper_util::rt::TokioIo::new(stream)).await.map_err(Error::other)?;
         // The task ends when the sender and the last response have been dropped.
         tokio::spawn(connection);

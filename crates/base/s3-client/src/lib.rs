@@ -95,7 +95,7 @@ fn remedy(status: StatusCode, code: &str) -> &'static str {
 }
 
 impl Error {
-    fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         match self {
             Error::Unreachable(_) => true,
             Error::Rejected { status, code, .. } => {

@@ -3,6 +3,10 @@
 //! The keys `ca.crt`, `ca.key`, `master-token` and `worker-token` exist at every feature level. The rest is JSON under
 //! the key `trust.json`, from level 3 on.
 
+mod backups;
+
+pub use backups::{Backups, Destination};
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::strategy::Objects;
 use objects::views::Secret;
@@ -101,6 +105,7 @@ pub struct Trust {
     pub master_token: String,
     pub worker_token: String,
     pub extras: Extras,
+    pub backups: Backups,
 }
 
 fn worker_user(node: &str) -> String {
@@ -125,11 +130,15 @@ fn extras(secret: Secret) -> serde_json::Result<Extras> {
 
 /// Keeps an edit from dropping the revocations by accident.
 pub fn validate(secret: &Value, errors: &mut FieldErrors) {
-    if (secret.text("metadata.namespace"), secret.text("metadata.name")) == (NAMESPACE, NAME)
-        && let Err(error) = extras(Secret::of(secret))
-    {
-        errors
-            .told(format!("data[{EXTRAS}]"), format!("Invalid value: {error}; change it only with the balsa command"));
+    if (secret.text("metadata.namespace"), secret.text("metadata.name")) != (NAMESPACE, NAME) {
+        return;
+    }
+    let secret = Secret::of(secret);
+    for (key, error) in [(EXTRAS, extras(secret).err()), (backups::KEY, Backups::read(secret).err())] {
+        if let Some(error) = error {
+            errors
+                .told(format!("data[{key}]"), format!("Invalid value: {error}; change it only with the balsa command"));
+        }
     }
 }
 
@@ -154,6 +163,7 @@ impl Trust {
             worker_token: decoded(Secret::of(secret), "worker-token"),
             // `validate` has parsed it.
             extras: extras(Secret::of(secret)).unwrap_or_default(),
+            backups: Backups::read(Secret::of(secret)).unwrap_or_default(),
         }
     }
 
@@ -168,7 +178,7 @@ impl Trust {
         for (key, text) in entries {
             Secret::edit(secret).data().insert(key, BASE64_STANDARD.encode(text));
         }
-        Ok(())
+        self.backups.write(secret)
     }
 
     /// The certificates of all trusted CAs, the signer's first.

@@ -54,13 +54,37 @@ fn after_switch(first: &Move, all: &[Move], facts: &Facts) -> Next {
     if facts.is_target_gone {
         return Next::Fail(format!("node {} was removed", first.to));
     }
-    if facts.has_pods && !first.request.is_restore() {
+    if facts.has_pods && first.stops_pods() {
         return Next::Evict;
     }
     if all.iter().all(|one| one.is_adopted) {
         return Next::Enter(Phase::Kept);
     }
     Next::Wait(all.iter().map(|one| one.last_error.clone()).find(|why| !why.is_empty()))
+}
+
+/// No pod stops until every new copy is complete.
+fn while_restoring(first: &Move, all: &[Move], facts: &Facts, unready: Option<String>) -> Next {
+    if let Some(failed) = all.iter().find(|one| !one.error.is_empty()) {
+        return Next::Fail(failed.error.clone());
+    }
+    if !all.iter().all(|one| one.is_received) {
+        let mut errors = all.iter().filter(|one| !one.is_received).map(|one| one.last_error.clone());
+        return Next::Wait(unready.or(errors.find(|why| !why.is_empty())));
+    }
+    if !first.stops_pods() {
+        return Next::Enter(Phase::Switched);
+    }
+    if first.phase != Phase::Stopping {
+        return unready.or(facts.delay.clone()).map_or(Next::Enter(Phase::Stopping), |why| Next::Wait(Some(why)));
+    }
+    if !facts.has_pods {
+        return Next::Enter(Phase::Switched);
+    }
+    if facts.now_ms.saturating_sub(first.since_ms) > EVICTIONS_MAX_MS {
+        return Next::Fail("a pod could not be evicted; see the events of the claim".into());
+    }
+    Next::Evict
 }
 
 pub fn next(all: &[Move], facts: &Facts) -> Next {
@@ -76,11 +100,7 @@ pub fn next(all: &[Move], facts: &Facts) -> Next {
     }
     let unready = facts.unready.as_ref().map(|node| format!("node {node} is not ready"));
     if first.request.is_restore() {
-        if all.iter().all(|one| one.is_received) {
-            return Next::Enter(Phase::Switched);
-        }
-        let mut errors = all.iter().filter(|one| !one.is_received).map(|one| one.last_error.clone());
-        return Next::Wait(unready.or(errors.find(|why| !why.is_empty())));
+        return while_restoring(first, all, facts, unready);
     }
     if first.phase == Phase::Paused {
         let is_early = (1..=PAUSE_MAX_MS).contains(&first.since_ms.saturating_sub(facts.now_ms));

@@ -61,6 +61,15 @@ pub struct Move {
     pub is_received: bool,
     pub is_adopted: bool,
     pub is_set_aside: bool,
+    /// In a restore: the handle of the new data, unless that is the handle of this record's PersistentVolume.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub staged: String,
+    /// The lineage of the backup that was restored.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub lineage: String,
+    /// A restore replaces data that exists, so the pods run until the new data is complete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces_data: bool,
 }
 
 /// The job of one of the two workers.
@@ -100,6 +109,9 @@ impl Move {
             is_received: false,
             is_adopted: false,
             is_set_aside: false,
+            staged: String::new(),
+            lineage: String::new(),
+            replaces_data: false,
         }
     }
 
@@ -111,6 +123,16 @@ impl Move {
         Object::edit(copy).metadata().annotations().insert(RECORD, json!(self).to_string());
     }
 
+    /// Whether pods can run on the source, and must stop before the switch.
+    pub fn stops_pods(&self) -> bool {
+        !self.request.is_restore() || self.replaces_data
+    }
+
+    /// Whether the source still has the volume's previous data after the switch.
+    pub fn leaves_old_copy(&self) -> bool {
+        self.stops_pods() || self.from == self.to
+    }
+
     pub fn duty_of(&self, node: &str) -> Option<Duty> {
         let is_transferring = self.error.is_empty() && !self.request.is_restore();
         match self.phase {
@@ -120,6 +142,8 @@ impl Move {
             Phase::Copying | Phase::Stopping if is_transferring && node == self.to && !self.is_received => {
                 Some(Duty::Receive)
             }
+            // On one node, the old data must give up its handle first.
+            Phase::Switched if node == self.to && node == self.from && !self.is_set_aside => Some(Duty::SetAside),
             Phase::Switched if node == self.to && !self.is_adopted => Some(Duty::Adopt),
             Phase::Kept if node == self.from && !self.is_set_aside => Some(Duty::SetAside),
             _ => None,

@@ -1,7 +1,7 @@
 //! What the annotations of a claim ask for.
 
 use objects::views::Object;
-use objects::volumes::moves::{FROM, REQUESTS, RESTORE, TO};
+use objects::volumes::moves::{FROM, REPLACE, REQUESTS, RESTORE, TO};
 use objects::{FieldErrors, Quantity, json};
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +10,56 @@ pub const RATE: &str = "balsa.dev/move-rate";
 const RATE_DEFAULT: u64 = 100 << 20;
 const RATES: std::ops::RangeInclusive<i64> = 1 << 20..=100 << 30;
 
-/// Each variant has the name of a node.
+const LATEST: &str = "latest";
+const OLD_COPY: &str = "old-copy";
+
+/// Each variant but the last has the name of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {
     To(String),
     From(String),
     Restore(String),
+    /// The text that `origins` parses.
+    Replace(String),
+}
+
+/// Where the data of a restored volume comes from.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Origin {
+    /// The newest backup that the repository has of the claim.
+    Latest,
+    Backup(String),
+    /// What the claim's last move or restore has left.
+    OldCopy,
+}
+
+impl std::fmt::Display for Origin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Origin::Latest => LATEST,
+            Origin::Backup(id) => id,
+            Origin::OldCopy => OLD_COPY,
+        })
+    }
+}
+
+/// Parses `ORIGIN[,CLAIM=ORIGIN...] [ANY TEXT]`. The result has the claim `own`, and each claim once.
+pub fn origins<'a>(text: &'a str, own: &'a str) -> Option<Vec<(&'a str, Origin)>> {
+    let mut all: Vec<(&str, Origin)> = Vec::new();
+    for entry in text.split(' ').next()?.split(',') {
+        let (claim, origin) = entry.split_once('=').unwrap_or((own, entry));
+        if all.len() == crate::CLAIMS_MAX || all.iter().any(|(other, _)| *other == claim) {
+            return None;
+        }
+        all.push(match origin {
+            LATEST => (claim, Origin::Latest),
+            OLD_COPY => (claim, Origin::OldCopy),
+            id if objects::volumes::backup::is_id(id) => (claim, Origin::Backup(id.into())),
+            _ => return None,
+        });
+    }
+    all.iter().any(|(claim, _)| *claim == own).then_some(all)
 }
 
 impl Request {
@@ -26,6 +69,7 @@ impl Request {
             .map(Request::To)
             .or_else(|| node(FROM).map(Request::From))
             .or_else(|| node(RESTORE).map(Request::Restore))
+            .or_else(|| node(REPLACE).map(Request::Replace))
     }
 
     /// The key and the value of its annotation.
@@ -34,18 +78,19 @@ impl Request {
             Request::To(node) => (TO, node),
             Request::From(node) => (FROM, node),
             Request::Restore(node) => (RESTORE, node),
+            Request::Replace(text) => (REPLACE, text),
         }
     }
 
     pub fn named_target(&self) -> Option<&str> {
         match self {
             Request::To(node) => Some(node),
-            Request::From(_) | Request::Restore(_) => None,
+            Request::From(_) | Request::Restore(_) | Request::Replace(_) => None,
         }
     }
 
     pub fn is_restore(&self) -> bool {
-        matches!(self, Request::Restore(_))
+        matches!(self, Request::Restore(_) | Request::Replace(_))
     }
 
     /// Whether a volume on this node needs no move. A tool that applies the annotation again then causes none.
@@ -53,6 +98,7 @@ impl Request {
         match self {
             Request::To(wanted) => node == wanted,
             Request::From(left) | Request::Restore(left) => node != left,
+            Request::Replace(_) => false,
         }
     }
 }
@@ -73,7 +119,12 @@ pub fn validate(claim: Object, old: Option<Object>, errors: &mut FieldErrors) {
     let path = |key: &str| format!("metadata.annotations[{key}]");
     for key in REQUESTS {
         let Some(node) = changed(key) else { continue };
-        if !objects::validate::is_dns_subdomain(node) {
+        if key == REPLACE {
+            if origins(node, claim.name()).is_none() {
+                let why = format!("must be {LATEST}, {OLD_COPY} or the ID of a backup; `balsa volume restore` sets it");
+                errors.invalid(path(key), &json!(node), &why);
+            }
+        } else if !objects::validate::is_dns_subdomain(node) {
             errors.invalid(path(key), &json!(node), "must be the name of a node");
         }
         if let Some(other) = REQUESTS.into_iter().find(|other| *other != key && claim.annotation(other).is_some()) {

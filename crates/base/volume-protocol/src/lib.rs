@@ -7,8 +7,10 @@ mod wire;
 
 pub use wire::{decode_request, decode_response, encode_request, encode_response};
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use objects::volumes::backup::Stored;
 use objects::volumes::protocol::{Source, Texts};
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
@@ -56,6 +58,10 @@ pub enum Work {
     Backup {
         started_ms: i64,
         keep: u32,
+    },
+    /// Restore the claim's newest backup into scratch space, and compare it with its digests.
+    Verify {
+        started_ms: i64,
     },
     Send(Transfer),
     /// The job's handle is that of the new copy.
@@ -111,6 +117,20 @@ pub struct Outcome {
     pub backups: Vec<Stored>,
     /// `None` if the repository was not checked.
     pub check: Option<Result<(), String>>,
+    /// Why a backup is not of one moment. Empty if it is.
+    pub inconsistency: String,
+    /// The lineage of a restored backup.
+    pub lineage: String,
+}
+
+/// The data that a job backs up or restores.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Owner {
+    /// Empty for a restore into a new claim.
+    pub claim_uid: String,
+    /// The UID of the first claim that had the data.
+    pub lineage: String,
+    pub epoch: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,7 +159,7 @@ pub enum Request {
 #[derive(Clone, PartialEq)]
 pub enum Response {
     Done,
-    Repository { credentials: Texts, is_check_due: bool, namespace: String },
+    Repository { credentials: Texts, is_check_due: bool, namespace: String, owner: Owner },
     Turn(bool),
     Address(SocketAddr),
     Use(VolumeUse),
@@ -176,4 +196,16 @@ pub fn check_address(address: IpAddr) -> Result<(), Error> {
         return Err(format!("a repository must not be at a loopback or link-local address, such as {address}").into());
     }
     Ok(())
+}
+
+impl Job {
+    /// The job as one segment of a path, with which a worker reaches its repository through a master.
+    pub fn token(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(protos::dispatch::VolumeJob::from(self.clone()).encode_to_vec())
+    }
+
+    pub fn from_token(token: &str) -> Option<Job> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
+        protos::dispatch::VolumeJob::decode(&bytes[..]).ok()?.try_into().ok()
+    }
 }

@@ -1,6 +1,8 @@
 //! Converts jobs, requests and responses to and from the messages of `proto/dispatch.proto`.
 
-use crate::{Destination, Error, FirstPass, Job, Outcome, Request, Response, Subject, Transfer, VolumeUse, Work};
+use crate::{
+    Destination, Error, FirstPass, Job, Outcome, Owner, Request, Response, Subject, Transfer, VolumeUse, Work,
+};
 use objects::volumes::backup::Stored;
 use objects::volumes::protocol::Source;
 use protos::dispatch as pb;
@@ -37,6 +39,7 @@ impl From<Job> for pb::VolumeJob {
             Work::Delete => volume_job::Work::Delete(true),
             Work::Snapshot { of } => volume_job::Work::Snapshot(of),
             Work::Backup { started_ms, keep } => volume_job::Work::Backup(pb::VolumeBackup { started_ms, keep }),
+            Work::Verify { started_ms } => volume_job::Work::Verify(started_ms),
             Work::Send(transfer) => volume_job::Work::Send(encode_transfer(transfer)),
             Work::Receive(transfer) => volume_job::Work::Receive(encode_transfer(transfer)),
             Work::Adopt { handle } => volume_job::Work::Adopt(handle),
@@ -67,6 +70,7 @@ impl TryFrom<pb::VolumeJob> for Job {
             volume_job::Work::Delete(_) => Work::Delete,
             volume_job::Work::Snapshot(of) => Work::Snapshot { of },
             volume_job::Work::Backup(pb::VolumeBackup { started_ms, keep }) => Work::Backup { started_ms, keep },
+            volume_job::Work::Verify(started_ms) => Work::Verify { started_ms },
             volume_job::Work::Send(transfer) => Work::Send(decode_transfer(transfer)),
             volume_job::Work::Receive(transfer) => Work::Receive(decode_transfer(transfer)),
             volume_job::Work::Adopt(handle) => Work::Adopt { handle },
@@ -78,21 +82,23 @@ impl TryFrom<pb::VolumeJob> for Job {
     }
 }
 
-fn encode_outcome(Outcome { bytes, id, warning, repository, backups, check }: Outcome) -> pb::VolumeJobOutcome {
+fn encode_outcome(
+    Outcome { bytes, id, warning, repository, backups, check, inconsistency, lineage }: Outcome,
+) -> pb::VolumeJobOutcome {
     let backups = backups.into_iter().map(|Stored { id, time }| pb::StoredVolumeBackup { id, time }).collect();
     let check = check.map(|result| result.map_or_else(Check::CheckFailed, |()| Check::CheckPassed(true)));
-    pb::VolumeJobOutcome { bytes, id, warning, repository, backups, check }
+    pb::VolumeJobOutcome { bytes, id, warning, repository, backups, check, inconsistency, lineage }
 }
 
 fn decode_outcome(
-    pb::VolumeJobOutcome { bytes, id, warning, repository, backups, check }: pb::VolumeJobOutcome,
+    pb::VolumeJobOutcome { bytes, id, warning, repository, backups, check, inconsistency, lineage }: pb::VolumeJobOutcome,
 ) -> Outcome {
     let backups = backups.into_iter().map(|pb::StoredVolumeBackup { id, time }| Stored { id, time }).collect();
     let check = check.map(|check| match check {
         Check::CheckPassed(_) => Ok(()),
         Check::CheckFailed(why) => Err(why),
     });
-    Outcome { bytes, id, warning, repository, backups, check }
+    Outcome { bytes, id, warning, repository, backups, check, inconsistency, lineage }
 }
 
 pub fn encode_request(id: u64, job: Job, request: Request) -> pb::VolumeJobRequest {
@@ -133,11 +139,16 @@ pub fn encode_response(id: u64, result: Result<Response, Error>) -> pb::VolumeJo
     use volume_job_response::Response as Wire;
     let response = match result {
         Ok(Response::Done) => Wire::Done(true),
-        Ok(Response::Repository { credentials, is_check_due, namespace }) => Wire::Repository(pb::VolumeRepository {
-            credentials: credentials.into_iter().collect(),
-            check: is_check_due,
-            namespace,
-        }),
+        Ok(Response::Repository { credentials, is_check_due, namespace, owner }) => {
+            Wire::Repository(pb::VolumeRepository {
+                credentials: credentials.into_iter().collect(),
+                check: is_check_due,
+                namespace,
+                claim_uid: owner.claim_uid,
+                lineage: owner.lineage,
+                epoch: owner.epoch,
+            })
+        }
         Ok(Response::Turn(is_granted)) => Wire::Turn(is_granted),
         Ok(Response::Address(address)) => Wire::Address(address.to_string()),
         Ok(Response::Use(VolumeUse::Running)) => Wire::VolumeUse(pb::VolumeUse::Running.into()),
@@ -154,8 +165,14 @@ pub fn decode_response(message: pb::VolumeJobResponse) -> Result<Response, Error
     use volume_job_response::Response as Wire;
     match message.response.ok_or_else(|| unknown("response"))? {
         Wire::Done(_) => Ok(Response::Done),
-        Wire::Repository(pb::VolumeRepository { credentials, check, namespace }) => {
-            Ok(Response::Repository { credentials: credentials.into_iter().collect(), is_check_due: check, namespace })
+        Wire::Repository(pb::VolumeRepository { credentials, check, namespace, claim_uid, lineage, epoch }) => {
+            let owner = Owner { claim_uid, lineage, epoch };
+            Ok(Response::Repository {
+                credentials: credentials.into_iter().collect(),
+                is_check_due: check,
+                namespace,
+                owner,
+            })
         }
         Wire::Turn(is_granted) => Ok(Response::Turn(is_granted)),
         Wire::Address(address) => address.parse().map(Response::Address).map_err(|_| unknown("form of the address")),
@@ -189,6 +206,7 @@ mod tests {
             (Work::Adopt { handle: "a".into() }, Request::Progress(0)),
             (Work::SetAside { handle: "a".into() }, Request::Progress(0)),
             (Work::Release { token: 0 }, Request::Progress(0)),
+            (Work::Verify { started_ms: 5 }, Request::Progress(0)),
             (create(Source::Empty), Request::Repository),
             (create(Source::Image("h".into())), Request::CreateRepository),
             (create(backup(None)), Request::Connect(Destination { host: "::1".into(), port: 9, is_local: true })),
@@ -208,6 +226,7 @@ mod tests {
                 credentials: [("k".into(), "v".into())].into(),
                 is_check_due: true,
                 namespace: "n".into(),
+                owner: Owner { claim_uid: "c".into(), lineage: "l".into(), epoch: 2 },
             }),
             Ok(Response::Turn(false)),
             Ok(Response::Use(VolumeUse::Running)),

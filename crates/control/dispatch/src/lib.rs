@@ -26,7 +26,7 @@ mod tests;
 mod tokens;
 mod tunnels;
 mod usage;
-mod volumes;
+pub mod volumes;
 
 pub use intake::BOOT_ID;
 pub use liveness::{Liveness, PULSE_EVERY};

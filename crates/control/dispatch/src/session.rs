@@ -129,7 +129,7 @@ impl DispatchService {
         let (front, hub, epoch, origin) = (self.front.clone(), self.hub.clone(), self.epoch, self.origin);
         tokio::spawn(async move {
             tokio::select! {
-                _ = contain::future(Unit::Task, Box::pin(take_in(&front, &hub, &id, &hello, origin, incoming, &down))) => {}
+                _ = contain::future(Unit::Task, Box::pin(take_in((&front, epoch), &hub, &id, &hello, origin, incoming, &down))) => {}
                 _ = contain::future(Unit::Task, Box::pin(send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down))) => {}
                 () = down.closed() => {}
                 () = front.store.leaderless_for(LEADERLESS_MAX) => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
@@ -268,7 +268,7 @@ async fn note_heartbeats(
 }
 
 async fn take_in(
-    front: &Front,
+    (front, epoch): (&Front, u64),
     hub: &Arc<Hub>,
     id: &SessionId,
     hello: &pb::Hello,
@@ -388,7 +388,7 @@ async fn take_in(
             Some(from_worker::Message::VolumeJobRequest(request)) => {
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
-                    let response = volumes::respond_about_job(&front, &node, request).await;
+                    let response = volumes::respond_about_job(&front, epoch, &node, request).await;
                     let message = to_worker::Message::VolumeJobResponse(response);
                     drop(down.send(Ok(pb::ToWorker { message: Some(message) })).await);
                 });
@@ -396,7 +396,8 @@ async fn take_in(
             Some(from_worker::Message::VolumeCall(call)) => {
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
-                    let response = to_worker::Message::VolumeResponse(volumes::respond(&front, &node, call).await);
+                    let response =
+                        to_worker::Message::VolumeResponse(volumes::respond(&front, epoch, &node, call).await);
                     drop(down.send(Ok(pb::ToWorker { message: Some(response) })).await);
                 });
             }

@@ -96,26 +96,33 @@ impl<'a> Part<'a> {
         let mut copy = self.copy.value();
         moving.store(&mut copy);
         writes::set_node(&mut copy, other);
-        if is_abandoned || (moving.phase == Phase::Kept && moving.request.is_restore()) {
+        if is_abandoned || (moving.phase == Phase::Kept && !moving.leaves_old_copy()) {
             writes::discard(&mut copy, now);
         } else if moving.phase == Phase::Kept {
             let message = format!("The old copy stays until {}.", now.plus_ms(KEPT_MS).rfc3339());
             writes::set_released(&mut copy, "OldCopy", &message, now);
             shown.message = format!("the old copy is the PersistentVolume {}", self.copy.key.name);
         }
+        let is_restored = moving.phase == Phase::Kept && moving.request.is_restore();
         let mut actions = Vec::from_iter(writes::update(self.copy, copy));
         if let Some(record) = self.volume {
-            let is_held = matches!(moving.phase, Phase::Stopping | Phase::Switched) || moving.request.is_restore();
+            let is_held = matches!(moving.phase, Phase::Stopping | Phase::Switched) || !moving.stops_pods();
             let (mut volume, mark) = (record.value(), if is_held { HELD } else { COPYING });
             writes::set_mark(&mut volume, if shown.phase.is_final() { None } else { Some(mark) });
             if record.annotation(SELECTED_NODE) != Some(node) {
                 writes::set_node(&mut volume, node);
+            }
+            if is_restored {
+                writes::set_restored(&mut volume, &moving.request);
             }
             actions.extend(writes::update(record, volume));
         }
         if let Some(record) = self.claim {
             let mut claim = record.value();
             shown.store(&mut claim);
+            if is_restored {
+                writes::record_restore(&mut claim, &moving);
+            }
             Object::edit(&mut claim).metadata().annotations().insert(SELECTED_NODE, node.as_str());
             if shown.phase.is_final() && record.key.name == moving.requested_by {
                 writes::remove_request(&mut claim, &moving.request);
@@ -129,6 +136,9 @@ impl<'a> Part<'a> {
 fn event(moving: &Move, next: &Next) -> Option<Event> {
     let Move { from, to, .. } = moving;
     Some(match next {
+        Next::Enter(Phase::Stopping) if moving.request.is_restore() => {
+            Event::normal("MoveStopping", "The restored data is complete; stopping the pods of the volume")
+        }
         Next::Enter(Phase::Stopping) => {
             Event::normal("MoveStopping", "The volume is copied; stopping its pods for the last pass")
         }
@@ -171,6 +181,12 @@ impl<'a> Group<'a> {
     /// Checks again what was checked at the start, because a copy can take hours.
     fn delay(&self, context: &mut Context<'a>) -> Option<String> {
         let (first, mut covered) = (self.first(), BTreeSet::new());
+        if first.request.is_restore() {
+            let requester =
+                self.parts.iter().filter_map(|part| part.claim).find(|one| one.key.name == first.requested_by);
+            let plan = Plan::of(requester?, &first.request, context.view, context.now)?;
+            return plan.blockers.into_iter().chain(plan.delays).next();
+        }
         let request = Request::To(first.to.clone());
         for claim in self.parts.iter().filter_map(|part| part.claim) {
             if covered.contains(&claim.key) {
@@ -192,6 +208,7 @@ impl<'a> Group<'a> {
                 from,
                 to,
                 is_reserved: true,
+                capability: volume_moves::CAPABILITY,
                 ..Relocation::default()
             };
             if let Err(why) = context.place(relocation) {
@@ -204,8 +221,9 @@ impl<'a> Group<'a> {
 
     fn facts(&self, requester: Option<&Arc<Record>>, has_pods: bool, context: &mut Context<'a>) -> Facts {
         let (first, view) = (self.first(), context.view);
-        let nodes = if first.request.is_restore() { vec![&first.to] } else { vec![&first.from, &first.to] };
-        let is_ready_to_stop = first.phase == Phase::Copying && self.parts.iter().all(|part| part.moving.is_copied);
+        let nodes = if first.stops_pods() { vec![&first.from, &first.to] } else { vec![&first.to] };
+        let is_copied = |part: &Part| part.moving.is_copied || (first.replaces_data && part.moving.is_received);
+        let is_ready_to_stop = first.phase == Phase::Copying && self.parts.iter().all(is_copied);
         Facts {
             now_ms: context.now.0,
             is_cancelled: requester.and_then(|claim| Request::of(claim.view())).as_ref() != Some(&first.request)

@@ -78,11 +78,7 @@ impl Context<'_> {
         // A panic must not leave a model that is half changed.
         let mut model = self.model.take().unwrap_or_default();
         model.sync(self.view);
-        let chosen = model.relocation_target(Relocation {
-            capability: volume_moves::CAPABILITY,
-            incoming: &incoming,
-            ..relocation
-        });
+        let chosen = model.relocation_target(Relocation { incoming: &incoming, ..relocation });
         *self.model = Some(model);
         chosen
     }

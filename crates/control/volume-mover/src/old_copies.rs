@@ -3,6 +3,7 @@
 use crate::{Context, writes};
 use api::move_plan::{is_lost, is_ready};
 use objects::storage::SELECTED_NODE;
+use objects::volumes::moves::is_moving;
 use objects::{Key, Record, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,10 @@ pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
     for (copy, moving) in old {
         let is_due = match view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &moving.volume)) {
             None => true,
+            // A restore may be about to use it.
+            Some(volume) if is_moving(volume.view()) => false,
+            // A restore has used it.
+            Some(volume) if moving.from != moving.to && volume.annotation(SELECTED_NODE) == Some(&moving.from) => true,
             Some(_) if copy.header.deletion.is_some() || moving.started_ms < newest[moving.volume.as_str()] => true,
             // While the volume's node is down, this may be the last copy.
             Some(volume) => {

@@ -3,6 +3,7 @@
 use crate::{Context, writes};
 use api::move_plan::{Member, Plan, is_ready};
 use controllers::Action;
+use objects::volumes::backup;
 use objects::volumes::moves::{COPYING, HELD, is_moving};
 use objects::{Event, Record, registry};
 use scheduler::Relocation;
@@ -125,9 +126,14 @@ fn try_start(claim: &Arc<Record>, request: &Request, context: &mut Context) -> T
         followers: &plan.followers(view),
         from: plan.from,
         to: request.named_target(),
+        capability: match request {
+            Request::Replace(_) => backup::CAPABILITY,
+            Request::Restore(_) if claim.annotation(backup::SECRET).is_none() => backup::CAPABILITY,
+            _ => volume_moves::CAPABILITY,
+        },
         ..Relocation::default()
     };
-    match context.place(relocation) {
+    match plan.to.map_or_else(|| context.place(relocation), |node| Ok(node.into())) {
         Err(why) => end(claim, request, Some((plan.from, why)), context),
         Ok(node) if !request.is_restore() && is_busy(&node, context) => Tried::Waits { node },
         Ok(node) => {
@@ -141,6 +147,7 @@ fn start(claim: &Arc<Record>, request: &Request, plan: &Plan, to: &str, context:
     let (now, from) = (context.now, plan.from);
     let mut shared = Move::new(&format!("{:x}", now.0), (&claim.key.name, request), (from, to), now.0);
     shared.bytes_per_second = volume_moves::bytes_per_second(claim.view());
+    shared.replaces_data = plan.replaces_data;
     if !request.is_restore() && !is_ready(from, context.view) {
         shared.pause(&format!("node {from} is not ready"), false, now.0);
     }
@@ -148,18 +155,21 @@ fn start(claim: &Arc<Record>, request: &Request, plan: &Plan, to: &str, context:
     for member in &plan.members {
         let moving =
             Move { volume: member.volume.key.name.to_string(), handle: member.handle().into(), ..shared.clone() };
-        actions.push(Action::Create { kind: registry::PERSISTENT_VOLUME, object: writes::new_copy(*member, &moving) });
+        actions.push(Action::Create {
+            kind: registry::PERSISTENT_VOLUME,
+            object: writes::new_copy(*member, moving.clone(), context.view),
+        });
         let (mut volume, mut own) = (member.volume.value(), member.claim.value());
-        writes::set_mark(&mut volume, Some(if request.is_restore() { HELD } else { COPYING }));
+        writes::set_mark(&mut volume, Some(if moving.stops_pods() { COPYING } else { HELD }));
         crate::group::status(&moving, None).store(&mut own);
         actions
             .extend([writes::update(member.volume, volume), writes::update(member.claim, own)].into_iter().flatten());
     }
     context.round.actions.push(Action::Together { actions, reads: vec![claim.clone()] });
-    let message = if request.is_restore() {
-        format!("Restoring the latest backup on node {to}, because node {from} is lost")
-    } else {
-        format!("Moving the volume from node {from} to {to}")
+    let message = match request {
+        Request::Restore(_) => format!("Restoring the latest backup on node {to}, because node {from} is lost"),
+        Request::Replace(_) => format!("Restoring the volume on node {to}"),
+        Request::To(_) | Request::From(_) => format!("Moving the volume from node {from} to {to}"),
     };
     for member in &plan.members {
         context.tell(member.claim, Event::normal("MoveStarted", &message));

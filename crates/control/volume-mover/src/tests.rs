@@ -3,7 +3,8 @@
 use super::*;
 use objects::storage::{LOCAL_DRIVER, SELECTED_NODE};
 use objects::views::Object;
-use objects::volumes::moves::{FROM, RESTORE, TO, is_held};
+use objects::volumes::moves::{FROM, REPLACE, RESTORE, TO, is_held};
+use objects::volumes::protocol::Source;
 use objects::volumes::{JOB, SIZED_DRIVER, SIZED_RESOURCE, backup};
 use objects::{Value, json};
 use test_cluster::{TestCluster, test_cluster_field};
@@ -126,6 +127,11 @@ impl Cluster {
         view.list(VOLUME, "", None)
             .filter_map(|copy| Some((copy.key.name.to_string(), Move::of(copy.view()).unwrap()?)))
             .collect()
+    }
+
+    fn source(&self, copy: &str) -> Source {
+        serde_json::from_str(Object::of(&self.object(VOLUME, copy)).annotation(objects::volumes::SOURCE).unwrap())
+            .unwrap()
     }
 
     fn report(&mut self, change: impl Fn(&mut Move)) -> &mut Cluster {
@@ -369,9 +375,8 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
     let [(copy, _)] = &cluster.annotate("data", RESTORE, Some("a")).copies()[..] else {
         panic!("only one claim has a backup")
     };
-    assert!(
-        Object::of(&cluster.object(VOLUME, copy)).annotation(objects::volumes::SOURCE).unwrap().contains("0123abcd")
-    );
+    // The repository can have a newer backup than the claim records.
+    assert_eq!(cluster.source(copy), Source::Backup { claim: "n/data".into(), id: None });
     cluster.put(VOLUME, copy, json!({"metadata": {"labels": null}}));
     cluster.settle().finish(&[Duty::Adopt]);
     assert_eq!(
@@ -379,6 +384,28 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
         (false, "a".into(), vec!["a".into()])
     );
     assert_ne!(cluster.place("data").0, "a");
+}
+
+#[test]
+fn a_restore_in_place_stops_the_pods_only_after_the_download_and_happens_once() {
+    let mut cluster = with_database();
+    let capabilities = format!("{},{}", volume_moves::CAPABILITY, backup::CAPABILITY);
+    cluster.put(CLAIM, "data", json!({"metadata": {"annotations": {backup::SECRET: "s"}}}));
+    assert!(cluster.annotate("data", REPLACE, Some("0123abcd")).status("data").message.contains("version 0.7"));
+
+    cluster.put(registry::NODE, "a", json!({"metadata": {"annotations": {"balsa.dev/capabilities": capabilities}}}));
+    let [(copy, _)] = &cluster.annotate("data", REPLACE, Some("0123abcd")).copies()[..] else {
+        panic!("one claim is named")
+    };
+    assert_eq!(cluster.source(copy), Source::Backup { claim: "n/data".into(), id: Some("0123abcd".into()) });
+    assert!(cluster.evicted.is_empty() && !cluster.place("data").1);
+    cluster.put(VOLUME, copy, json!({"metadata": {"labels": null}}));
+    assert!(!cluster.settle().evicted.is_empty() && cluster.place("data").1);
+    cluster.finish(&[Duty::Adopt]).finish(&[Duty::SetAside]);
+    assert_eq!((cluster.status("data").phase, cluster.place("data")), (Stage::Completed, ("a".into(), false)));
+    assert!(cluster.discarded().is_empty());
+    // A tool applies the same manifest again.
+    assert_eq!(cluster.annotate("data", REPLACE, Some("0123abcd")).copies().len(), 1);
 }
 
 #[test]

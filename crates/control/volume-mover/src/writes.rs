@@ -4,12 +4,13 @@ use api::move_plan::Member;
 use controllers::Action;
 use objects::storage::SELECTED_NODE;
 use objects::views::{Object, PersistentVolume, ReclaimPolicy};
-use objects::volumes::moves::MOVING;
+use objects::volumes::moves::{self, MOVING};
 use objects::volumes::protocol::Source;
-use objects::volumes::{JOB, JOB_NODE, SOURCE};
+use objects::volumes::{JOB, JOB_NODE, SOURCE, backup};
 use objects::{Record, Timestamp, Value, json};
+use state::View;
 use std::sync::Arc;
-use volume_moves::{Move, Request};
+use volume_moves::{Move, Origin, Request};
 
 /// With this annotation, the volume controller reclaims a volume whose claim is bound to another.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -53,24 +54,66 @@ pub(crate) fn remove_request(claim: &mut Value, request: &Request) {
     }
 }
 
+/// Sets the handle of the restored data, and returns how the worker gets that data.
+fn restore_source(member: Member, name: &str, moving: &mut Move, view: &View) -> Source {
+    let key = &member.claim.key;
+    let origins = match &moving.request {
+        Request::Replace(text) => volume_moves::origins(text, &moving.requested_by),
+        _ => None,
+    };
+    let origin = origins.into_iter().flatten().find(|(claim, _)| key.name == *claim).map(|(_, origin)| origin);
+    let id = match origin {
+        Some(Origin::OldCopy) => {
+            moving.staged = member.old_copy(view).map_or(name, |(_, handle)| handle).into();
+            return Source::Image(String::new());
+        }
+        Some(Origin::Backup(id)) => Some(id),
+        Some(Origin::Latest) | None => None,
+    };
+    if moving.from == moving.to {
+        moving.staged = moves::staged_handle(name);
+    }
+    Source::Backup { claim: format!("{}/{}", key.namespace, key.name), id }
+}
+
 /// The PersistentVolume of the new copy. Like any other, it counts against the space of its node.
-pub(crate) fn new_copy(member: Member, moving: &Move) -> Value {
+pub(crate) fn new_copy(member: Member, mut moving: Move, view: &View) -> Value {
     let (name, spec) =
         (format!("pvc-{}-{}", member.claim.header.uid, moving.id), member.volume.view::<PersistentVolume>().spec());
     let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: spec.csi().driver()}});
     let mut copy = json!({"metadata": metadata, "spec": spec});
-    PersistentVolume::edit(&mut copy).spec().csi().volume_handle().set(name);
+    PersistentVolume::edit(&mut copy).spec().csi().volume_handle().set(name.as_str());
     PersistentVolume::edit(&mut copy).spec().persistent_volume_reclaim_policy().set(ReclaimPolicy::Retain);
     set_node(&mut copy, &moving.to);
-    moving.store(&mut copy);
     if moving.request.is_restore() {
-        let claim = format!("{}/{}", member.claim.key.namespace, member.claim.key.name);
-        let source = json!(Source::Backup { claim, id: member.backup().ok().flatten() }).to_string();
+        let source = json!(restore_source(member, &name, &mut moving, view)).to_string();
         Object::edit(&mut copy).metadata().annotations().insert(SOURCE, source);
         Object::edit(&mut copy).metadata().annotations().insert(JOB_NODE, moving.to.as_str());
         Object::edit(&mut copy).metadata().labels().insert(JOB, "create");
     }
+    moving.store(&mut copy);
     copy
+}
+
+/// For the volume of a restore that is complete.
+pub(crate) fn set_restored(volume: &mut Value, request: &Request) {
+    remove_annotation(volume, moves::MISSING);
+    remove_annotation(volume, moves::FOUND_ON);
+    if let Request::Replace(text) = request {
+        Object::edit(volume).metadata().annotations().insert(moves::REPLACED, text.as_str());
+    }
+}
+
+/// For its claim, which then gets a backup of the restored data.
+pub(crate) fn record_restore(claim: &mut Value, moving: &Move) {
+    // The backup controller reports an unreadable status.
+    if let Ok(mut status) = backup::Status::of(claim) {
+        status.restored_ms = Some(moving.since_ms);
+        if !moving.lineage.is_empty() {
+            status.lineage = moving.lineage.clone();
+        }
+        status.store(claim);
+    }
 }
 
 pub(crate) fn set_released(copy: &mut Value, reason: &str, message: &str, now: Timestamp) {

@@ -130,6 +130,8 @@ pub struct Bootstrap {
     /// The other entries of the network settings.
     #[serde(default)]
     pub network: std::collections::BTreeMap<String, String>,
+    #[serde(default)]
+    pub recovery_key: String,
 }
 
 impl Bootstrap {
@@ -140,6 +142,11 @@ impl Bootstrap {
             master_token: self.master_token.clone(),
             worker_token: self.worker_token.clone(),
             extras: trust::Extras::default(),
+            backups: trust::Backups {
+                recovery_key: self.recovery_key.clone(),
+                destination: None,
+                epochs: vec![FIRST_EPOCH],
+            },
         }
     }
 }

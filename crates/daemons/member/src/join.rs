@@ -44,6 +44,7 @@ pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
         worker_token: token(Role::Worker),
         pod_cidrs: config.pod_network.clone(),
         network: config.network_entries(),
+        recovery_key: backup_store::RecoveryKey::generate().text(),
     };
     dir.write(crate::files::BOOTSTRAP, &serde_json::to_string(&bootstrap)?)?;
     first_credentials(&dir, config, &authority, &ca)?;
@@ -72,7 +73,7 @@ pub fn init(config: &Path) -> Result<()> {
     let (path, config) = (config, MasterConfig::load(config)?);
     let site = crate::startup::Site::of_master(path, &config)?;
     site.check_place()?;
-    create_cluster(&config)?;
+    let bootstrap = create_cluster(&config)?;
     site.reset();
     let dir = DataDir(config.data_dir.clone());
     println!("Created a new cluster on {}.", config.name);
@@ -80,7 +81,15 @@ pub fn init(config: &Path) -> Result<()> {
     println!("  admin kubeconfig  {}", dir.path("admin.kubeconfig").display());
     println!("  new kubeconfig    balsa kubeconfig --config FILE (on any master's host)");
     println!("  join tokens       balsa token --kubeconfig {}", dir.path("admin.kubeconfig").display());
+    print_recovery_key(&bootstrap);
     Ok(())
+}
+
+pub fn print_recovery_key(bootstrap: &Bootstrap) {
+    println!("\nKeep this recovery key away from these hosts. No backup can be restored without it:");
+    println!("  {}", bootstrap.recovery_key);
+    println!("Then send the backups of the cluster and its volumes to S3-compatible storage:");
+    println!("  balsa backup setup https://HOST/BUCKET/PATH");
 }
 
 /// What the first master of a group begins with, issued by the one who holds the authority: its own certificate, and an

@@ -444,6 +444,7 @@ async fn serve(
     let options = agent::Options {
         host: agent::HostOptions {
             checks_fitness: true,
+            api_client: has_containers.then(|| crate::join::streaming_client(&dir, authz::Role::Worker).into()),
             notices,
             has_cloud_provider: config.cloud_provider.is_some(),
             ..host

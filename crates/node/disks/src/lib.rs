@@ -5,6 +5,7 @@ mod driver;
 mod freeze;
 mod images;
 mod leftovers;
+pub mod mirror;
 mod namespace;
 mod privileges;
 mod project;
@@ -146,15 +147,18 @@ impl Store {
         self.sync().await
     }
 
-    /// Deletes a volume of either class, or a snapshot.
+    /// Deletes a volume of either class, or a snapshot, and what a cancelled restore has staged for it.
     pub async fn delete(&self, handle: &str) -> Result<()> {
         let image = self.path(handle, images::SUFFIX)?;
         if image.try_exists()? && images::device_of(&image).await?.is_some() {
             bail!("the volume is still mounted");
         }
         self.remove_scratch(handle).await?;
-        for suffix in [images::SUFFIX, images::GROWN_SUFFIX, quota::SUFFIX, ""] {
-            remove(&self.path(handle, suffix)?).await?;
+        let staged = objects::volumes::moves::staged_handle(handle);
+        for handle in [handle, &staged].into_iter().filter(|handle| objects::validate::is_dns_subdomain(handle)) {
+            for suffix in [images::SUFFIX, images::GROWN_SUFFIX, quota::SUFFIX, ""] {
+                remove(&self.path(handle, suffix)?).await?;
+            }
         }
         self.sync().await
     }

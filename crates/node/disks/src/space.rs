@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::io::ErrorKind;
 
 /// This much of the disk stays free, which is twice the default threshold for disk pressure.
-const SPARED_BYTES: u64 = 2 << 30;
+pub(crate) const SPARED_BYTES: u64 = 2 << 30;
 /// The node's capacity changes only in these steps.
 const CAPACITY_STEP: u64 = 256 << 20;
 

@@ -59,7 +59,8 @@ pub(crate) fn check(
         plan.check_retired(view);
     }
     if !plan.blockers.is_empty() {
-        errors.forbidden(field, &format!("the volume cannot move: {}", plan.blockers.join(". ")));
+        let what = if matches!(request, volume_moves::Request::Replace(_)) { "be restored" } else { "move" };
+        errors.forbidden(field, &format!("the volume cannot {what}: {}", plan.blockers.join(". ")));
         return Err(Status::invalid(kind, claim.name(), errors));
     }
     let delays = plan.delays.iter().map(|why| format!("the move will wait, because {why}"));

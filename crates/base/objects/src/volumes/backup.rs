@@ -1,4 +1,4 @@
-//! The annotations with which a claim opts in to backups of its contents, or starts from one.
+//! The annotations with which a claim sets the backups of its contents, or starts from one.
 
 use super::protocol::{Source, Texts};
 use crate::schedule::Schedule;
@@ -7,27 +7,41 @@ use crate::views::PersistentVolumeClaim;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use serde::{Deserialize, Serialize};
 
-/// The Secret, in the claim's namespace, that names the repository and has its credentials.
+/// The Secret, in the claim's namespace, that names a repository to use in place of the cluster's bucket.
 pub const SECRET: &str = "balsa.dev/backup-secret";
 pub const SCHEDULE: &str = "balsa.dev/backup-schedule";
+/// The value of a schedule that turns it off.
+pub const NEVER: &str = "never";
 pub const KEEP: &str = "balsa.dev/backup-keep";
-/// The first backup after each of these times also reads a sample of the repository back.
+/// The times at which the newest backup is verified.
 pub const CHECK_SCHEDULE: &str = "balsa.dev/backup-check-schedule";
 /// Each new value starts one backup.
 pub const NOW: &str = "balsa.dev/backup-now";
+/// Each new value starts one verification of the newest backup.
+pub const VERIFY_NOW: &str = "balsa.dev/backup-verify-now";
 /// Written by the masters: a `Status` as JSON.
 pub const STATUS: &str = "balsa.dev/backup-status";
 /// `NAMESPACE/CLAIM`, or `NAMESPACE/CLAIM@ID`.
 pub const RESTORE_FROM: &str = "balsa.dev/restore-from";
+/// A master's signed permission to restore one backup from the repository of another namespace.
+pub const RESTORE_GRANT: &str = "balsa.dev/restore-grant";
 /// On a pod: the commands that run around the backup of one of its claims, and the container for them.
 pub const BEFORE: &str = "balsa.dev/backup-before";
 pub const AFTER: &str = "balsa.dev/backup-after";
 pub const CONTAINER: &str = "balsa.dev/backup-container";
 
+/// The worker can use the cluster's bucket, verify backups, and restore in place.
+pub const CAPABILITY: &str = "volume-backups";
+/// The value of the label `JOB` while a backup is verified.
+pub const VERIFY_JOB: &str = "verify";
+/// The start of the `RESTIC_REPOSITORY` that stands for the cluster's bucket. `credentials` accepts it from no Secret.
+pub const IN_CLUSTER: &str = "cluster:";
+
 /// The status lists the newest backups.
 pub const LISTED_MAX: usize = 50;
 
-const KEEP_DEFAULT: u32 = 14;
+/// In the repository of a Secret.
+pub const KEEP_DEFAULT: u32 = 14;
 const CHECK_SCHEDULE_DEFAULT: &str = "@weekly";
 /// A backup is overdue this long after its scheduled time, or one period after it if that is shorter.
 const GRACE_MAX_MS: i64 = 6 * 3_600_000;
@@ -35,8 +49,10 @@ const REQUIRED_KEYS: [&str; 4] = ["RESTIC_REPOSITORY", "RESTIC_PASSWORD", "AWS_A
 const OPTIONAL_KEYS: [&str; 3] = ["AWS_DEFAULT_REGION", "AWS_SESSION_TOKEN", "ca.crt"];
 
 pub struct Policy {
+    /// The claim has a repository of its own.
+    pub has_secret: bool,
     pub schedule: Option<Schedule>,
-    pub keep: u32,
+    pub keep: Option<u32>,
     pub check_schedule: Option<Schedule>,
 }
 
@@ -72,6 +88,39 @@ pub struct Status {
     pub checked_ms: Option<i64>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub check_error: String,
+    /// The backups that have failed in a row.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub n_failures: Option<u32>,
+    /// The size of the files in the last successful backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// The last backup was saved, but is not of one moment. `error` has the cause, and it is not retried.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_inconsistent: bool,
+    /// The UID of the first claim that had this data. Empty if that is this claim.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub lineage: String,
+    /// When the volume was restored, if that was after the last backup started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
+}
+
+/// The running or the last verification of a claim's newest backup.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Verification {
+    pub started_ms: i64,
+    /// The value of `VERIFY_NOW` at that start.
+    pub trigger: String,
+    /// The backup that has passed. Empty until then.
+    pub id: String,
+    /// Why only a sample of the data was read.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub warning: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
 }
 
 /// Identifies a repository without revealing its URL.
@@ -97,7 +146,7 @@ impl Status {
 }
 
 impl Policy {
-    /// `None` for a claim without backups. A malformed value is reported and ignored.
+    /// What the annotations say. `None` if the claim can have no backups. A malformed value is reported and ignored.
     pub fn read(claim: &Value, errors: &mut FieldErrors) -> Option<Policy> {
         let mut invalid = |key: &str, why: &str| {
             errors.invalid(format!("metadata.annotations[{key}]"), &json!(claim.annotation(key)), why);
@@ -105,26 +154,29 @@ impl Policy {
         if claim.annotation(RESTORE_FROM).is_some() && restore_source(claim).is_none() {
             invalid(RESTORE_FROM, "must be NAMESPACE/CLAIM, or NAMESPACE/CLAIM@ID with the ID of a backup");
         }
-        let used = [SCHEDULE, NOW, RESTORE_FROM].into_iter().find(|key| claim.annotation(key).is_some())?;
-        if !claim.annotation(SECRET).is_some_and(validate::is_dns_subdomain) {
-            invalid(used, &format!("requires {SECRET} with the name of a Secret"));
+        if claim.annotation(SECRET).is_some_and(|name| !validate::is_dns_subdomain(name)) {
+            if request_of(claim).is_some() {
+                invalid(SECRET, "must be the name of a Secret");
+            }
             return None;
         }
         if claim.text("spec.volumeMode") == "Block" {
-            invalid(used, "requires volumeMode Filesystem");
+            if let Some(key) = request_of(claim) {
+                invalid(key, "requires volumeMode Filesystem");
+            }
             return None;
         }
-        let parsed = claim.annotation(SCHEDULE).map(parse_schedule);
-        let schedule = parsed.and_then(|parsed| parsed.map_err(|why| invalid(SCHEDULE, &why)).ok());
-        let keep = claim.annotation(KEEP).map_or(Some(KEEP_DEFAULT), |text| text.parse().ok().filter(|keep| *keep > 0));
-        if keep.is_none() {
+        let mut schedule = |key: &str, default: &str| match claim.annotation(key).unwrap_or(default) {
+            NEVER => None,
+            text => parse_schedule(text).map_err(|why| invalid(key, &why)).ok(),
+        };
+        let check_schedule = schedule(CHECK_SCHEDULE, CHECK_SCHEDULE_DEFAULT);
+        let schedule = schedule(SCHEDULE, NEVER);
+        let keep = claim.annotation(KEEP).and_then(|text| text.parse().ok()).filter(|keep| *keep > 0);
+        if keep.is_none() && claim.annotation(KEEP).is_some() {
             invalid(KEEP, "must be a number of backups, at least 1");
         }
-        let check_schedule = match claim.annotation(CHECK_SCHEDULE).unwrap_or(CHECK_SCHEDULE_DEFAULT) {
-            "never" => None,
-            text => parse_schedule(text).map_err(|why| invalid(CHECK_SCHEDULE, &why)).ok(),
-        };
-        Some(Policy { schedule, keep: keep.unwrap_or(KEEP_DEFAULT), check_schedule })
+        Some(Policy { has_secret: claim.annotation(SECRET).is_some(), schedule, keep, check_schedule })
     }
 
     pub fn of(claim: &Value) -> Option<Policy> {
@@ -154,8 +206,22 @@ impl Policy {
     }
 }
 
+/// The first annotation with which a claim asks for a backup or a restore.
+pub fn request_of(claim: &Value) -> Option<&'static str> {
+    let has_schedule = claim.annotation(SCHEDULE).is_some_and(|text| text != NEVER);
+    if has_schedule {
+        return Some(SCHEDULE);
+    }
+    [NOW, VERIFY_NOW, RESTORE_FROM].into_iter().find(|key| claim.annotation(key).is_some())
+}
+
+/// Whether the text is the ID of a backup, or its start.
+pub fn is_id(text: &str) -> bool {
+    (8..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Without a next time, a claim would get neither a backup nor an alert that one is overdue.
-fn parse_schedule(text: &str) -> Result<Schedule, String> {
+pub fn parse_schedule(text: &str) -> Result<Schedule, String> {
     let schedule = Schedule::parse(text, Some("UTC"))?;
     if schedule.next(Timestamp(0)).is_none() {
         return Err("matches no date; correct the day or the month".into());
@@ -167,7 +233,6 @@ pub fn restore_source(claim: &Value) -> Option<Source> {
     let text = claim.annotation(RESTORE_FROM)?;
     let (name, id) = text.split_once('@').map_or((text, None), |(name, id)| (name, Some(id)));
     let (namespace, short) = name.split_once('/')?;
-    let is_id = |id: &str| (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !validate::is_dns_label(namespace) || !validate::is_dns_subdomain(short) || !id.is_none_or(is_id) {
         return None;
     }
@@ -209,7 +274,7 @@ mod tests {
     #[test]
     fn a_malformed_setting_names_its_annotation() {
         for (annotations, named) in [
-            (json!({SCHEDULE: "@daily"}), SECRET),
+            (json!({SCHEDULE: "@daily", SECRET: "a b"}), SECRET),
             (json!({SECRET: "s", SCHEDULE: "often"}), SCHEDULE),
             (json!({SECRET: "s", SCHEDULE: "0 0 30 2 *"}), SCHEDULE),
             (json!({SECRET: "s", NOW: "1", KEEP: "0"}), KEEP),

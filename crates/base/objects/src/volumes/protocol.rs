@@ -42,6 +42,10 @@ pub enum Call {
     Expanded(PodVolume, String),
     /// Asks which of these handles belong to no PersistentVolume of the node. Masters before this call reject it.
     FindUnlisted(Vec<String>),
+    /// Asks for the handles of the volumes that the node must have.
+    ListExpected,
+    /// Reports which of those the node lacks, and the handles that it has.
+    ReportVolumes { missing: Vec<String>, present: Vec<String> },
 }
 
 /// What a worker needs to call a driver. It is never stored on the worker.
@@ -63,7 +67,7 @@ pub struct Grant {
 pub enum Source {
     #[default]
     Empty,
-    /// The handle of a `sized` volume or snapshot on the same node.
+    /// The handle of a `sized` volume or snapshot on the same node. Empty for a volume that must exist already.
     Image(String),
     /// The newest backup of the claim `NAMESPACE/NAME`, or the one with this ID.
     Backup { claim: String, id: Option<String> },

@@ -16,12 +16,14 @@ pub enum Operation {
     Restore,
     Clone,
     Snapshot,
-    /// The backup of a `sized` volume, from a copy.
+    /// The backup of a built-in volume, from a copy of one moment.
     BackUpCopy,
-    /// The backup of a `local` volume.
+    /// The backup of a `local` volume for which there is no such copy.
     BackUpDirectory,
-    /// The backup of any other volume, through a pod's mount.
+    /// The backup of any other volume without a copy, through a pod's mount.
     BackUpMount,
+    /// Restores a backup into scratch space.
+    Verify,
     Delete,
     Publish,
     Expand,
@@ -118,7 +120,7 @@ impl Operation {
     pub const OF_MOVES: [Operation; 3] = [Operation::Send, Operation::Receive, Operation::Rename];
 
     /// The operations that a node performs alone.
-    pub const ALL: [Operation; 12] = [
+    pub const ALL: [Operation; 13] = [
         Operation::Provision,
         Operation::Restore,
         Operation::Clone,
@@ -126,6 +128,7 @@ impl Operation {
         Operation::BackUpCopy,
         Operation::BackUpDirectory,
         Operation::BackUpMount,
+        Operation::Verify,
         Operation::Delete,
         Operation::Publish,
         Operation::Expand,
@@ -156,6 +159,7 @@ impl Operation {
                 UseMount, RunBeforeHooks, Upload, RunAfterHooks, ReleaseMount,
                 Prune, Check, List, Unlock,
             ],
+            Operation::Verify => &[Confirm, TakeTurn, OpenRepository, CreateScratch, Download, RemoveScratch],
             Operation::Delete => &[Confirm, Delete],
             // The ledger of mounts is the journal of the last four.
             Operation::Publish => &[Acquire, RecordMount, Stage, Publish, SetOwner, RecordPublished],

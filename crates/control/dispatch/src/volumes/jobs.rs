@@ -1,11 +1,11 @@
 //! The volume jobs that objects ask for, and what their results change.
 
-use crate::volumes::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories, transfers};
+use crate::volumes::{Changes, MESSAGE_CHARACTERS_MAX, backups, destinations, repositories, transfers};
 use objects::storage::{SELECTED_NODE, TASK, Volume, bytes};
 use objects::views::{
     Object, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumeMode, VolumePhase, VolumeSnapshotContent,
 };
-use objects::volumes::backup::{self, Policy, Status};
+use objects::volumes::backup::{self, Status};
 use objects::volumes::holders::{self, Hold};
 use objects::volumes::protocol::Source;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, SOURCE};
@@ -76,7 +76,18 @@ fn work_of_volume(volume: PersistentVolume, node: &str) -> Option<Work> {
     }
 }
 
-pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
+fn work_of_claim(record: &Arc<Record>, view: &View) -> Option<Work> {
+    let claim = record.value();
+    // The controller reports an unreadable status.
+    let status = Status::of(&claim).ok()?;
+    let keep = api::backup_policy::of(record, view).ok()?.keep.unwrap_or(backup::KEEP_DEFAULT);
+    Some(match claim.label(JOB) {
+        Some(backup::VERIFY_JOB) => Work::Verify { started_ms: status.verification?.started_ms },
+        _ => Work::Backup { started_ms: status.started_ms, keep },
+    })
+}
+
+pub(crate) fn job_of(view: &View, record: &Arc<Record>, node: &str) -> Option<Job> {
     if !nodes_of(record).iter().any(|own| own == node) {
         return None;
     }
@@ -112,7 +123,12 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
             Some(job(PersistentVolume::of(&object).spec().csi().driver(), &handle, work))
         }
         registry::PERSISTENT_VOLUME => {
-            Some(on_volume(PersistentVolume::of(&object), work_of_volume(PersistentVolume::of(&object), node)?))
+            let mut job =
+                on_volume(PersistentVolume::of(&object), work_of_volume(PersistentVolume::of(&object), node)?);
+            if let Some(moving) = transfers::record_of(record).filter(|moving| !moving.staged.is_empty()) {
+                job.handle = moving.staged;
+            }
+            Some(job)
         }
         registry::PERSISTENT_VOLUME_CLAIM => {
             let volume = view
@@ -122,9 +138,7 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
                     PersistentVolumeClaim::of(&object).spec().volume_name(),
                 ))?
                 .value();
-            // The controller reports an unreadable status.
-            let work =
-                Work::Backup { started_ms: Status::of(&object).ok()?.started_ms, keep: Policy::of(&object)?.keep };
+            let work = work_of_claim(record, view)?;
             if PersistentVolume::of(&volume).spec().claim_ref().uid() == record.header.uid {
                 Some(on_volume(PersistentVolume::of(&volume), work))
             } else {
@@ -155,14 +169,14 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
 }
 
 /// The object that asks this node for this job.
-pub(crate) fn subject<'a>(view: &'a View, node: &str, job: &Job) -> Result<&'a Arc<Record>, Error> {
+pub fn subject<'a>(view: &'a View, node: &str, job: &Job) -> Result<&'a Arc<Record>, Error> {
     let Subject { kind, namespace, name, .. } = &job.subject;
     let record = view.get(&Key::new(KindId(*kind), namespace, name));
     record.filter(|record| job_of(view, record, node).as_ref() == Some(job)).ok_or(Error::Withdrawn)
 }
 
 /// The claim on which users see a job: its subject, or the claim of that volume.
-pub(crate) fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&'a Arc<Record>> {
+pub fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&'a Arc<Record>> {
     if subject.key.kind == registry::PERSISTENT_VOLUME_CLAIM {
         return Some(subject);
     }
@@ -170,18 +184,25 @@ pub(crate) fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&
     view.get(&key).filter(|claim| claim.header.uid == uid)
 }
 
-pub(crate) fn decide(changes: &mut Changes, node: &str, job: &Job, request: &Request) -> Result<Response, Error> {
+pub(crate) fn decide(
+    changes: &mut Changes,
+    epoch: u64,
+    node: &str,
+    job: &Job,
+    request: &Request,
+) -> Result<Response, Error> {
     let view = changes.view;
     match request {
         Request::Progress(percent) => progress(changes, node, job, *percent).map(|()| Response::Done),
         Request::Repository => {
-            let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
-            let (object, namespace) = (claim.value(), claim.key.namespace.to_string());
-            let is_check_due = Policy::of(&object).is_some_and(|policy| policy.is_check_due(&object));
+            let subject = subject(view, node, job)?;
+            let claim = claim_of(view, subject).ok_or("the claim was deleted")?;
+            let policy = api::backup_policy::of(claim, view);
             Ok(Response::Repository {
                 credentials: repositories::credentials(view, node, job)?,
-                is_check_due,
-                namespace,
+                is_check_due: policy.is_ok_and(|policy| policy.has_secret && policy.is_check_due(&claim.value())),
+                namespace: claim.key.namespace.to_string(),
+                owner: backups::owner(subject, claim, epoch),
             })
         }
         Request::CreateRepository => repositories::take_turn(changes, node, job).map(Response::Turn),
@@ -196,7 +217,7 @@ pub(crate) fn decide(changes: &mut Changes, node: &str, job: &Job, request: &Req
 
 fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result<(), Error> {
     let subject = subject(changes.view, node, job)?;
-    if percent == 0 {
+    if percent == 0 || matches!(job.work, Work::Verify { .. }) {
         return Ok(());
     }
     if transfers::record_of(subject).is_some() {
@@ -218,54 +239,8 @@ pub(crate) fn status_of(claim: &objects::Value) -> Result<Status, Error> {
     Status::of(claim).map_err(|why| Error::Rejected(why.to_string()))
 }
 
-fn shortened(message: &str) -> String {
+pub(crate) fn shortened(message: &str) -> String {
     message.chars().take(MESSAGE_CHARACTERS_MAX).collect()
-}
-
-/// The status after a backup that has succeeded.
-fn completed(mut status: Status, outcome: &Outcome) -> Status {
-    if status.repository != outcome.repository {
-        status.backups.clear();
-        status.check_error.clear();
-    }
-    if !outcome.backups.is_empty() {
-        status.backups = outcome.backups.iter().take(backup::LISTED_MAX).cloned().collect();
-    }
-    if let Some(check) = &outcome.check {
-        status.checked_ms = Some(status.started_ms);
-        status.check_error = check.as_ref().err().map(|why| shortened(why)).unwrap_or_default();
-    }
-    let (id, repository) = (outcome.id.clone(), outcome.repository.clone());
-    Status { percent: 100, succeeded_ms: status.started_ms, id, error: String::new(), repository, ..status }
-}
-
-fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome, String>) -> Result<(), Error> {
-    let mut object = claim.value();
-    let status = status_of(&object)?;
-    let status = match result {
-        Ok(outcome @ Outcome { id, bytes, warning, check, .. }) => {
-            let message = format!("Backup {id} of {} MiB is complete. {warning}", bytes >> 20);
-            let event = if warning.is_empty() { Event::normal } else { Event::warning };
-            changes.tell(claim, event("BackupCompleted", message.trim_end()));
-            match check {
-                Some(Ok(())) => {
-                    changes.tell(claim, Event::normal("BackupChecked", "A sample of the repository is intact"))
-                }
-                Some(Err(why)) => changes.tell(claim, Event::warning("BackupCheckFailed", why)),
-                None => {}
-            }
-            completed(status, outcome)
-        }
-        Err(why) => {
-            changes.tell(claim, Event::warning("BackupFailed", why));
-            // The pause before the next attempt counts from now.
-            Status { error: shortened(why), started_ms: changes.front.now().0, ..status }
-        }
-    };
-    status.store(&mut object);
-    Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
-    changes.update(claim, object);
-    Ok(())
 }
 
 /// A job that has failed stays due, except for a backup.
@@ -278,12 +253,19 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
             transfers::finish(changes, record, node, result.as_ref().map(drop).map_err(|why| shortened(why)));
         }
         (Work::Create { .. }, Err(why)) if transfers::record_of(record).is_some() => {
-            transfers::edit(changes, record, |moving| moving.last_error = shortened(why));
+            transfers::edit(changes, record, |moving| {
+                moving.last_error = shortened(why);
+                // The restore of a lost host's volume is repeated instead.
+                if let volume_moves::Request::Replace(_) = moving.request {
+                    moving.error = shortened(why);
+                }
+            });
         }
         (Work::Backup { .. }, _) => {
             repositories::end_turn(changes, job);
-            finish_backup(changes, record, result)?;
+            backups::finish(changes, record, result)?;
         }
+        (Work::Verify { .. }, _) => backups::finish_verification(changes, record, result)?,
         (Work::Release { .. }, Ok(_)) => {
             let mut holders = holders::of(&object).map_err(|error| error.to_string())?;
             holders.insert(node.into(), Hold::Reserved);
@@ -292,10 +274,7 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
         }
         (Work::Create { source, .. }, Ok(outcome)) => {
             if let Source::Backup { claim, .. } = source {
-                changes.tell(
-                    shown_on,
-                    Event::normal("Restored", format!("Restored a backup of {claim} {}", outcome.id).trim_end()),
-                );
+                backups::finish_restore(changes, shown_on, &mut object, claim, outcome);
             }
             Object::edit(&mut object).metadata().labels().members_mut().remove(if is_task(record) {
                 TASK
@@ -334,7 +313,6 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
 mod tests {
     use super::*;
     use objects::Revision;
-    use objects::volumes::backup::Stored;
 
     #[test]
     fn only_a_released_volume_with_the_delete_policy_is_deleted() {
@@ -351,25 +329,11 @@ mod tests {
                     "status": {"phase": phase},
                 });
                 let key = Key::new(registry::PERSISTENT_VOLUME, "", "v");
-                let record = Record::restore(key, Revision(1), volume.to_string().into()).unwrap();
+                let record = Arc::new(Record::restore(key, Revision(1), volume.to_string().into()).unwrap());
                 let view = View::new(state::State::new());
                 assert_eq!(job_of(&view, &record, "a").is_some(), is_due, "{volume}");
                 assert_eq!(job_of(&view, &record, "b"), None);
             }
         }
-    }
-
-    #[test]
-    fn a_backup_keeps_the_list_and_the_check_that_it_could_not_renew() {
-        let backups = vec![Stored { id: "1".into(), time: "t".into() }];
-        let before = Status { backups, check_error: "damaged".into(), started_ms: 7, ..Status::default() };
-        let after = completed(before.clone(), &Outcome::default());
-        assert_eq!((&after.backups, after.check_error.as_str()), (&before.backups, "damaged"));
-        assert_eq!(
-            completed(before.clone(), &Outcome { repository: "new".into(), ..Outcome::default() }).check_error,
-            ""
-        );
-        let after = completed(before, &Outcome { check: Some(Ok(())), repository: "new".into(), ..Outcome::default() });
-        assert_eq!((after.backups.len(), after.check_error.as_str(), after.checked_ms), (0, "", Some(7)));
     }
 }

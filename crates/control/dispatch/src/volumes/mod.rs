@@ -1,14 +1,17 @@
 //! Responds to a worker's calls about volumes. A worker can act only on its own node, pods and jobs.
 
+mod backups;
 mod destinations;
 mod drivers;
 mod grants;
+mod inventory;
 mod jobs;
 mod list;
 mod repositories;
 mod transfers;
 
-pub use jobs::{nodes_of, snapshot_kind};
+pub use backups::owner;
+pub use jobs::{claim_of, nodes_of, snapshot_kind, subject};
 pub use list::Sent;
 pub use transfers::call_to_sender;
 
@@ -107,31 +110,40 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
         Call::FindUnlisted(handles) => {
             transact(front, |changes| Ok(json!(transfers::unlisted(changes.view, node, &handles)?))).await
         }
+        Call::ListExpected => transact(front, |changes| Ok(json!(inventory::expected(changes.view, node)))).await,
+        Call::ReportVolumes { missing, present } => {
+            transact(front, |changes| Ok(inventory::record(changes, node, &missing, &present).into())).await
+        }
         Call::Expanded(volume, size) => {
             transact(front, |changes| grants::expanded(changes, node, &volume, &size)).await.map(Value::from)
         }
     }
 }
 
-async fn perform_job(front: &Front, node: &str, job: Job, request: Request) -> Result<Response, Error> {
-    let decided = try_transact(front, |changes| jobs::decide(changes, node, &job, &request));
+async fn perform_job(front: &Front, epoch: u64, node: &str, job: Job, request: Request) -> Result<Response, Error> {
+    let decided = try_transact(front, |changes| jobs::decide(changes, epoch, node, &job, &request));
     contain::future(Unit::Request, Box::pin(decided)).await.unwrap_or_else(|panic| Err(panic.to_string().into()))
 }
 
-pub async fn respond_about_job(front: &Front, node: &str, message: pb::VolumeJobRequest) -> pb::VolumeJobResponse {
+pub async fn respond_about_job(
+    front: &Front,
+    epoch: u64,
+    node: &str,
+    message: pb::VolumeJobRequest,
+) -> pb::VolumeJobResponse {
     let id = message.id;
     let result = match volume_protocol::decode_request(message) {
-        Ok((job, request)) => perform_job(front, node, job, request).await,
+        Ok((job, request)) => perform_job(front, epoch, node, job, request).await,
         Err(error) => Err(error),
     };
     volume_protocol::encode_response(id, result)
 }
 
 /// Responds to a call about a driver, or to a worker of feature level 6 about a job.
-pub async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
+pub async fn respond(front: &Front, epoch: u64, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
     let result = if let Ok(about_job) = serde_json::from_slice::<json_calls::Call>(&call.body) {
         let (job, request) = about_job.into_request();
-        json_calls::encode_response(perform_job(front, node, job, request).await)
+        json_calls::encode_response(perform_job(front, epoch, node, job, request).await)
     } else {
         match serde_json::from_slice(&call.body) {
             Ok(parsed) => {

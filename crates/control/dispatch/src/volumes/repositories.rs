@@ -2,10 +2,11 @@
 
 use crate::volumes::jobs::{claim_of, subject};
 use crate::volumes::{Changes, secret};
+use api::backup_policy;
 use objects::views::Lease;
 use objects::volumes::backup;
 use objects::volumes::protocol::Texts;
-use objects::{Key, Record, Timestamp, ValueExt, json, registry};
+use objects::{Key, Record, Timestamp, json, registry};
 use state::{Op, View};
 use std::sync::Arc;
 use volume_protocol::{Error, Job};
@@ -21,8 +22,10 @@ const TURNS_PER_NAMESPACE: usize = 8;
 
 pub(crate) fn credentials(view: &View, node: &str, job: &Job) -> Result<Texts, Error> {
     let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
-    let name = claim.value().annotation(backup::SECRET).unwrap_or("").to_string();
-    let found = backup::credentials(secret(view, &claim.key.namespace, &name)?);
+    let Some(name) = claim.annotation(backup::SECRET) else {
+        return Ok(backup_policy::cluster_repository(&claim.key.namespace, view).ok_or(backup_policy::NO_BUCKET)?);
+    };
+    let found = backup::credentials(secret(view, &claim.key.namespace, name)?);
     found.map_err(|why| format!("secret {name:?} {why}").into())
 }
 

@@ -31,6 +31,7 @@ pub(crate) fn work_of(copy: &Record, node: &str) -> Option<(String, Work)> {
     Some(match moving.duty_of(node)? {
         Duty::Send => (moving.handle, Work::Send(transfer)),
         Duty::Receive => (own, Work::Receive(transfer)),
+        Duty::Adopt if !moving.staged.is_empty() => (moving.staged, Work::Adopt { handle: moving.handle }),
         Duty::Adopt => (own, Work::Adopt { handle: moving.handle }),
         Duty::SetAside => (moving.handle, Work::SetAside { handle: own }),
     })
@@ -102,10 +103,11 @@ pub(crate) fn unlisted<'a>(view: &View, node: &str, handles: &'a [String]) -> Re
             listed.insert(own.to_string());
         }
         let moving = Move::of(volume.view()).map_err(|why| format!("volume {}: {why}", volume.key.name))?;
-        if let Some(moving) = moving.filter(|moving| !moving.is_set_aside && !moving.request.is_restore())
+        if let Some(moving) =
+            moving.filter(|moving| moving.leaves_old_copy() && !(moving.is_set_aside && moving.is_adopted))
             && (moving.from == node || moving.to == node)
         {
-            listed.extend([own.to_string(), moving.handle]);
+            listed.extend([own.to_string(), moving.handle, moving.staged]);
         }
     }
     Ok(handles.iter().filter(|handle| !listed.contains(*handle)).collect())

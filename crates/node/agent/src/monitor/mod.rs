@@ -217,6 +217,7 @@ pub(crate) fn render(state: &State, page: Page) -> String {
         Page::Probes => state.probe_counts.scrape(&measured()),
         Page::Pods => pod_list(&state.pods),
         Page::Network | Page::NetworkCheck => paths::page(state, page == Page::NetworkCheck),
+        Page::Volumes => objects::json!(crate::volumes::usage::of_built_in(&state.options.dir)).to_string(),
         Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", state.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured()).to_string(),
     }

@@ -125,7 +125,7 @@ async fn respond(state: &Arc<State>, request: &http::request::Parts) -> Result<(
         return Err((StatusCode::UNAUTHORIZED, "a bearer token is required".into()));
     };
     let (&Method::GET, Some(page)) = (&request.method, Page::at(request.uri.path())) else {
-        let why = "this port serves only GET /pods, /network, /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
+        let why = "this port serves only GET /pods, /network, /volumes, /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
         return Err((StatusCode::NOT_FOUND, why.into()));
     };
     match authorize(state, token, page.subresource()).await {

@@ -120,6 +120,8 @@ pub struct HostOptions {
     pub kubelet_dir: Option<std::path::PathBuf>,
     /// The volume drivers, to which those that register in `kubelet_dir` are added.
     pub drivers: plugins::csi::Drivers,
+    /// Reaches the masters' API port with the worker's certificate, for the cluster's bucket.
+    pub api_client: Option<std::sync::Arc<outbound::streaming::Client>>,
     /// The most processes and threads of one pod.
     pub pod_pids: Option<i64>,
     /// The patterns of the unsafe sysctls that pods may set.
@@ -302,6 +304,10 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
         (volume_moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
+        (
+            objects::volumes::backup::CAPABILITY,
+            options.host.api_client.is_some() && options.runtime.cgroup_of_jobs().is_some(),
+        ),
         (known::CAPABILITY_IMAGE_CHECKS, runtime.copies),
         (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
         (known::CAPABILITY_FENCING, options.guard.is_some()),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 /// The running binary, also after an upgrade has replaced its file.
-const OWN_PROGRAM: &str = host_os::helpers::OWN_BINARY;
+pub(super) const OWN_PROGRAM: &str = host_os::helpers::OWN_BINARY;
 
 /// The UIDs of the pods that are paused for a copy.
 #[derive(Default)]
@@ -25,9 +25,9 @@ pub(crate) struct Paused {
 }
 
 /// Lists its pods as paused until it is dropped.
-struct Pause {
+pub(super) struct Pause {
     paused: Arc<Paused>,
-    uids: BTreeSet<String>,
+    pub(super) uids: BTreeSet<String>,
 }
 
 impl Paused {
@@ -36,7 +36,7 @@ impl Paused {
     }
 
     /// Waits until none of the pods is paused for another copy, whose end would resume it too early.
-    async fn add(self: &Arc<Self>, uids: BTreeSet<String>) -> Pause {
+    pub(super) async fn add(self: &Arc<Self>, uids: BTreeSet<String>) -> Pause {
         let mut resumed = self.resumed.subscribe();
         loop {
             {
@@ -59,9 +59,16 @@ impl Drop for Pause {
 }
 
 /// The cgroups of the pods that have the volume and a process, by UID.
-fn users(state: &State, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
+pub(super) fn users(state: &State, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
+    if volume.0 == SIZED_DRIVER {
+        return with_processes(state, state.mounts.pods_with(volume).map_err(anyhow::Error::msg)?);
+    }
+    with_processes(state, blocking(|| super::jobs::rename::linked_pods(&state.options.dir, &volume.1))?)
+}
+
+fn with_processes(state: &State, uids: impl IntoIterator<Item = String>) -> Result<BTreeMap<String, String>> {
     let mut users = BTreeMap::new();
-    for uid in state.mounts.pods_with(volume).map_err(anyhow::Error::msg)? {
+    for uid in uids {
         if let Some(group) = state.options.runtime.cgroup_of_pod(&uid)
             && blocking(|| runtime::cgroup::is_populated(&group))?
         {
@@ -135,6 +142,20 @@ impl Copying {
             None => Ok(()),
         }
     }
+}
+
+/// Resumes every pod with a claim that no running copy has paused. A backup can pause those of several volumes.
+pub(super) async fn resume_leftovers(state: &State) -> Result<()> {
+    let has_claims = |assignment: &crate::Assignment| {
+        !objects::storage::claims_of(objects::views::Pod::of(&assignment.pod)).is_empty()
+    };
+    let mut uids = Vec::from_iter(
+        state.pods.lock().iter().filter(|(_, one)| has_claims(&one.borrow())).map(|(uid, _)| uid.clone()),
+    );
+    uids.retain(|uid| !state.paused.contains(uid));
+    let users = with_processes(state, uids)?;
+    let _pause = state.paused.add(users.keys().cloned().collect()).await;
+    Writers::Cgroups(users.into_values().collect()).thaw().await
 }
 
 /// Ends a freeze that has outlived its job. It waits for the copies that are running.

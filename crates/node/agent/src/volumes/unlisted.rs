@@ -1,6 +1,7 @@
 //! Records the volumes on this node's disk that the cluster does not have here, so that `balsa doctor` can list them.
 //!
 //! A retired host has such volumes when it joins again, and so can a node after the cluster was restored. Nothing deletes them.
+//! The volumes that the disk lacks are reported to the masters, which mark their claims as lost.
 
 use super::State;
 use super::calls::call;
@@ -39,6 +40,16 @@ async fn check(state: &State) -> Result<(), String> {
     blocking(|| runtime::files::replace_durably(&data.join(FILE), json)).map_err(|error| error.to_string())
 }
 
+/// Returns whether the masters have recorded that no volume is missing.
+async fn report(state: &State) -> Result<bool, String> {
+    // A volume exists before the masters expect it, so the disk is read after their list.
+    let mut missing: Vec<String> = call(state, Call::ListExpected).await?;
+    let present = blocking(|| Store::in_data_dir(&state.options.dir).handles()).map_err(|error| error.to_string())?;
+    missing.retain(|handle| present.binary_search(handle).is_err());
+    let is_complete = missing.is_empty();
+    Ok(call::<bool>(state, Call::ReportVolumes { missing, present }).await? && is_complete)
+}
+
 /// Checks at the start of each session, and then rarely.
 pub(crate) async fn keep(state: &State) {
     if !state.options.can_mount {
@@ -48,6 +59,7 @@ pub(crate) async fn keep(state: &State) {
     loop {
         drop(tokio::time::timeout(pause, sessions.changed()).await);
         let checked = check(state).await;
-        pause = if checked.is_ok() { CHECK_EVERY } else { RETRY_AFTER };
+        let reported = report(state).await;
+        pause = if checked.is_ok() && reported == Ok(true) { CHECK_EVERY } else { RETRY_AFTER };
     }
 }

@@ -27,6 +27,19 @@ pub(crate) fn total(dir: &Path, names: &[String]) -> i64 {
     measure(dir, names).into_values().fold(0, i64::saturating_add).min(UNMEASURABLE as i64)
 }
 
+/// The bytes on disk of each built-in volume, by its handle. One measurement runs at a time.
+pub(crate) fn of_built_in(data: &Path) -> BTreeMap<String, i64> {
+    static MEASURING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _measuring = MEASURING.lock();
+    let store = disks::Store::in_data_dir(data);
+    let measure = |handle: String| {
+        let path = store.locate(&handle).ok()??;
+        let meta = path.metadata().ok()?;
+        Some((handle, if meta.is_dir() { below(&path) } else { meta.blocks().saturating_mul(512).cast_signed() }))
+    };
+    store.handles().unwrap_or_default().into_iter().filter_map(measure).collect()
+}
+
 /// The number of files in these volumes.
 pub(crate) fn count_files(dir: &Path, names: &[String]) -> i64 {
     let counts = names.iter().map(|name| files_below(&dir.join(name)));

@@ -1,22 +1,28 @@
 //! Backs up and restores the contents of one volume with restic.
 //!
-//! The repository belongs to a user, so restic runs in a `sandbox`, and connects only through the `proxy`.
+//! The files, and the repository of a Secret, belong to a user. So restic runs in a `sandbox`, and connects only through the
+//! `proxy`, or through the `gateway` to the cluster's bucket.
 
+mod gateway;
 mod output;
 mod probe;
 mod process;
 mod proxy;
 mod sandbox;
+mod snapshots;
 
+pub use gateway::Gateway;
+pub use probe::prepare_creation;
 pub use proxy::Destinations;
 pub use sandbox::Sandbox;
 
 use crate::{Cancel, Children, off_thread};
 use anyhow::{Context, Result, anyhow, bail};
-use objects::volumes::backup::{self, Stored};
+use backup_catalog::Backup;
+use objects::volumes::backup;
 use objects::volumes::protocol::Texts;
 use objects::{Timestamp, Value, ValueExt};
-use output::{Errors, Snapshot};
+use output::Errors;
 use probe::Probe;
 use process::{Call, Ran};
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +30,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use volume_protocol::Outcome;
+use volume_protocol::{Outcome, Owner};
 
 /// For a command that only reads the repository's settings or its list of backups.
 const LOOK_MAX: Duration = Duration::from_secs(60);
@@ -57,22 +63,10 @@ impl Data {
         Ok(Data::Directory { path, identity: (meta.dev(), meta.ino()) })
     }
 
-    /// restic sees no mount inside the volume, but its pods do. This blocks.
+    /// This blocks.
     fn check_no_mounts(&self) -> Result<()> {
         let Data::Directory { path, .. } = self else { return Ok(()) };
-        let root = path.canonicalize()?;
-        for point in runtime::mounts::points_below(&root)? {
-            if let Ok(inner) = point.strip_prefix(&root)
-                && point != root
-            {
-                bail!(
-                    "the backup would be incomplete, because another file system is mounted at {} in the volume; \
-                     give that a claim of its own",
-                    inner.display()
-                );
-            }
-        }
-        Ok(())
+        crate::mirror::check_no_mounts(path)
     }
 }
 
@@ -80,19 +74,18 @@ impl Data {
 #[error("a backup cannot be read ({0}); if it is damaged, delete its file from the repository's directory `snapshots`")]
 struct UnreadableSnapshot(String);
 
-/// A snapshot that can be restored.
-pub struct Backup {
-    id: String,
-    /// The size of its files, as the repository states it.
-    pub bytes: u64,
+/// How restic reaches a repository.
+enum Route {
+    Storage { probe: Box<Probe>, destinations: Arc<dyn Destinations> },
+    Masters(Gateway),
 }
 
 pub struct Repository {
     environment: Texts,
     ca_bundle: Option<String>,
-    probe: Probe,
+    route: Route,
     sandbox: Sandbox,
-    destinations: Arc<dyn Destinations>,
+    owner: Owner,
     /// A command that takes a lock has failed.
     may_have_lock: AtomicBool,
 }
@@ -102,8 +95,22 @@ fn now() -> Timestamp {
 }
 
 impl Repository {
+    /// The repository of the job's namespace in the cluster's bucket. `settings` only identify it.
+    pub async fn of_cluster(
+        mut settings: Texts,
+        owner: Owner,
+        sandbox: Sandbox,
+        gateway: Gateway,
+    ) -> Result<Repository> {
+        settings.insert("RESTIC_PASSWORD".into(), gateway.access().await?.password);
+        let route = Route::Masters(gateway);
+        Ok(Repository { environment: settings, ca_bundle: None, route, sandbox, owner, may_have_lock: false.into() })
+    }
+
+    /// The repository that a Secret names.
     pub async fn open(
         mut settings: Texts,
+        owner: Owner,
         sandbox: Sandbox,
         destinations: Arc<dyn Destinations>,
     ) -> Result<Repository> {
@@ -121,9 +128,9 @@ impl Repository {
                 proxy::connect(&*destinations, host, port).await.map_err(std::io::Error::other)
             })
         });
-        let probe = Probe::new(&settings, connector)?;
+        let route = Route::Storage { probe: Probe::new(&settings, connector)?.into(), destinations };
         let ca_bundle = settings.remove("ca.crt").filter(|bundle| !bundle.is_empty());
-        Ok(Repository { environment: settings, ca_bundle, probe, sandbox, destinations, may_have_lock: false.into() })
+        Ok(Repository { environment: settings, ca_bundle, route, sandbox, owner, may_have_lock: false.into() })
     }
 
     /// Runs a command that takes a lock, and repeats it while another process has one. restic before 0.16 cannot wait.
@@ -154,7 +161,12 @@ impl Repository {
 
     /// `false` only if the storage says so. This also checks the credentials.
     pub async fn exists(&self, children: &Children) -> Result<bool> {
-        let has_config = children.cancel.unless_cancelled(self.probe.has_config()).await?;
+        let has_config = match &self.route {
+            Route::Storage { probe, .. } => children.cancel.unless_cancelled(probe.has_config()).await?,
+            Route::Masters(gateway) => {
+                return Ok(children.cancel.unless_cancelled(gateway.access()).await??.has_repository);
+            }
+        };
         if let Ok(false) = has_config {
             return Ok(false);
         }
@@ -164,13 +176,22 @@ impl Repository {
 
     /// No other process may create it at the same time.
     pub async fn create(&self, children: &Children) -> Result<()> {
-        let prepared = children.cancel.unless_cancelled(tokio::time::timeout(LOOK_MAX, self.probe.prepare_creation()));
-        prepared.await?.context("the repository did not respond")??;
+        // For the cluster's bucket, the master does this.
+        if let Route::Storage { probe, .. } = &self.route {
+            let prepared = children.cancel.unless_cancelled(tokio::time::timeout(LOOK_MAX, probe.prepare_creation()));
+            prepared.await?.context("the repository did not respond")??;
+        }
         self.look(&["init"], children).await.map(drop)
     }
 
     /// Removes the locks that earlier runs of this job have left, and those that are older than 30 min.
     pub async fn remove_stale_locks(&self, children: &Children) -> Result<()> {
+        // Each start of restic derives its key, which takes half a second.
+        if let Route::Masters(gateway) = &self.route
+            && !children.cancel.unless_cancelled(gateway.has_locks()).await??
+        {
+            return Ok(());
+        }
         self.look(&["unlock"], children).await.map(drop)
     }
 
@@ -184,21 +205,23 @@ impl Repository {
     }
 
     /// `claim` is `NAMESPACE/NAME`, which restic records as the host. A backup that fails leaves no incomplete snapshot.
+    /// `may_change` says that the data is no copy, and `record` then decides whether the backup is consistent.
     pub async fn back_up(
         &self,
         claim: &str,
-        data: &Data,
+        (data, may_change): (&Data, bool),
         progress: &Progress<'_>,
         children: &Children,
     ) -> Result<Outcome> {
         off_thread(data, Data::check_no_mounts).await?;
-        match self.upload(claim, "--force=false", data, progress, children).await {
+        let tags = snapshots::tags(&self.owner, may_change);
+        match self.upload(claim, &["--tag", &tags], data, progress, children).await {
             // restic compares the files with the last backup. If that is damaged, it would fail in this way every time.
             Err(error)
                 if error.is::<UnreadableSnapshot>()
                     || error.downcast_ref().is_some_and(output::LeftOut::may_concern_repository) =>
             {
-                self.upload(claim, "--force", data, progress, children).await
+                self.upload(claim, &["--tag", &tags, "--force"], data, progress, children).await
             }
             result => result,
         }
@@ -207,12 +230,13 @@ impl Repository {
     async fn upload(
         &self,
         claim: &str,
-        force: &str,
+        flags: &[&str],
         data: &Data,
         progress: &Progress<'_>,
         children: &Children,
     ) -> Result<Outcome> {
-        let (started, arguments) = (now(), ["backup", "--json", force, "--host", claim, "/data"]);
+        let started = now();
+        let arguments = [&["backup", "--json"], flags, &["--host", claim, "/data"]].concat();
         let call = Call { arguments: &arguments, data: Some(data), progress: Some(progress), ..Call::default() };
         let (summary, warning) = match self.run_locked(call, LOCK_WAIT_MAX, children).await {
             Ok(ran) if ran.status.code() == Some(INCOMPLETE) && ran.errors.n_vanished > 0 => {
@@ -240,55 +264,6 @@ impl Repository {
         Ok(Outcome { id: format!("{id:.8}"), bytes: bytes.unwrap_or(0), warning, repository, ..Outcome::default() })
     }
 
-    /// Deletes the snapshot that restic may have saved before it was killed.
-    async fn forget_since(&self, claim: &str, started: Timestamp, children: &Children) -> Result<()> {
-        self.remove_own_lock(children).await?;
-        let (listed, ended) = (self.snapshots(claim, children).await?, now());
-        for own in listed.iter().filter(|one| one.taken().is_some_and(|at| (started..=ended).contains(&at))) {
-            let call = Call { arguments: &["forget", "--", &own.id], ..Call::default() };
-            self.run_locked(call, LOCK_WAIT_MAX, children).await?.checked()?;
-        }
-        Ok(())
-    }
-
-    /// The snapshots that can be read, the newest first, and the warning about any other.
-    async fn readable_snapshots(&self, claim: &str, children: &Children) -> Result<(Vec<Snapshot>, Option<String>)> {
-        let arguments = ["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"];
-        let call = Call { arguments: &arguments, timeout: Some(LOOK_MAX), ..Call::default() };
-        let mut ran = self.run(call, children).await?;
-        if ran.errors.skipped_snapshot.is_some() {
-            // Another claim may have pruned it while it was listed.
-            ran = self.run(call, children).await?;
-        }
-        let skipped = ran.errors.skipped_snapshot.take();
-        Ok((output::snapshots(&ran.checked()?, now()).context("restic printed no list")?, skipped))
-    }
-
-    /// The newest is first.
-    async fn snapshots(&self, claim: &str, children: &Children) -> Result<Vec<Snapshot>> {
-        match self.readable_snapshots(claim, children).await? {
-            (listed, None) => Ok(listed),
-            (_, Some(warning)) => Err(UnreadableSnapshot(warning).into()),
-        }
-    }
-
-    /// The newest is first.
-    pub async fn list(&self, claim: &str, children: &Children) -> Result<Vec<Stored>> {
-        let stored = |one: &Snapshot| Stored { id: one.short_id(), time: one.taken().unwrap_or_default().rfc3339() };
-        Ok(self.snapshots(claim, children).await?.iter().take(backup::LISTED_MAX).map(stored).collect())
-    }
-
-    pub async fn keep_last(&self, claim: &str, keep: u32, children: &Children) -> Result<()> {
-        let (listed, now) = (self.snapshots(claim, children).await?, now());
-        // restic would keep a backup from the future in place of the newest one.
-        let keep = (keep as usize + listed.iter().filter(|one| one.is_future(now)).count()).to_string();
-        let arguments = ["forget", "--host", claim, "--path", "/data", "--keep-last", &keep, "--prune"];
-        self.run_locked(Call { arguments: &arguments, ..Call::default() }, LOCK_WAIT_MAX, children)
-            .await?
-            .checked()
-            .map(drop)
-    }
-
     /// Checks the repository's structure, and reads a sample of its data. The outer error means that no check was made.
     pub async fn check(&self, children: &Children) -> Result<Result<(), String>> {
         let ran = self
@@ -300,42 +275,30 @@ impl Repository {
         Ok(ran.checked().map(drop).map_err(|error| format!("{error:#}")))
     }
 
-    /// Finds the newest backup of a claim, or the one whose ID starts with `id`.
-    pub async fn choose(&self, claim: &str, id: Option<&str>, children: &Children) -> Result<Backup> {
-        let (listed, skipped) = match self.readable_snapshots(claim, children).await {
-            Ok(found) => found,
-            Err(error) => match children.cancel.unless_cancelled(self.probe.has_config()).await? {
-                Ok(true) => return Err(error),
-                Ok(false) => bail!("there is no repository at RESTIC_REPOSITORY"),
-                Err(cause) => bail!("{cause:#}; {error:#}"),
-            },
-        };
-        let chosen = output::choose(&listed, skipped.as_deref(), claim, id)?;
-        // restic would restore nothing, and succeed. It prints the snapshot, and then the directory and its entries.
-        let last = self.read(&["ls", "--json", "--no-lock", "--", &chosen.id, "/data"], children).await?;
-        if !last.at("path").is_string() {
-            bail!("the backup {} has no directory /data; make it with `restic backup /data`", chosen.short_id());
-        }
-        let statistics = self.read(&["stats", "--json", "--no-lock", "--", &chosen.id], children).await?;
-        let bytes = statistics.at("total_size").as_u64().context("restic printed no size")?;
-        Ok(Backup { id: chosen.id.clone(), bytes })
+    /// The same without a lock, for a backup that is too large to restore.
+    pub async fn read_sample(&self, children: &Children) -> Result<()> {
+        self.run(Call { arguments: &["check", "--no-lock", SAMPLE], ..Call::default() }, children)
+            .await?
+            .checked()
+            .map(drop)
     }
 
-    /// Returns the short ID of the backup.
+    /// With `verifies`, restic then reads the files back, and compares them with their digests.
     ///
     /// It takes no lock, so it needs only read access, and a stale lock does not stop it. restic checks each piece of data
     /// against its hash, so a concurrent prune can only make it fail.
     pub async fn restore(
         &self,
         backup: &Backup,
-        data: &Data,
+        (data, verifies): (&Data, bool),
         progress: &Progress<'_>,
         children: &Children,
-    ) -> Result<String> {
-        let arguments = ["restore", "--json", "--no-lock", "--target", "/", "--include", "/data", "--", &backup.id];
+    ) -> Result<()> {
+        let verify = if verifies { "--verify" } else { "--verify=false" };
+        let arguments =
+            ["restore", "--json", "--no-lock", verify, "--target", "/", "--include", "/data", "--", &backup.id];
         let call =
             Call { arguments: &arguments, data: Some(data), is_restore: true, progress: Some(progress), timeout: None };
-        self.run(call, children).await?.checked()?;
-        Ok(format!("{:.8}", backup.id))
+        self.run(call, children).await?.checked().map(drop)
     }
 }

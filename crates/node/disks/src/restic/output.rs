@@ -1,6 +1,6 @@
 //! Reads what restic prints. The forms are those of restic 0.14 and of 0.17 and later.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use objects::{Timestamp, Value, ValueExt};
@@ -12,8 +12,6 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 const LINE_BYTES_MAX: u64 = 4 << 20;
 const LINES_KEPT: usize = 4;
 const LINE_CHARACTERS_KEPT: usize = 200;
-/// An error about a missing backup names this many others.
-const NAMED_MAX: usize = 10;
 
 /// What restic has printed to its standard error.
 #[derive(Debug, Default)]
@@ -37,6 +35,7 @@ pub(super) struct LeftOut {
 pub(super) struct Snapshot {
     pub(super) id: String,
     time: String,
+    tags: Option<Vec<String>>,
 }
 
 /// The lines of a stream that are not empty. A line that is too long comes in parts.
@@ -128,46 +127,28 @@ impl Errors {
 }
 
 impl Snapshot {
-    pub(super) fn short_id(&self) -> String {
-        format!("{:.8}", self.id)
+    /// The rest of the tag that starts with `start`.
+    pub(super) fn tag(&self, start: &str) -> Option<&str> {
+        self.tags.iter().flatten().find_map(|tag| tag.strip_prefix(start))
     }
 
     pub(super) fn taken(&self) -> Option<Timestamp> {
         Timestamp::parse(&self.time)
     }
+}
 
-    /// Whether it was taken while its worker's clock was far ahead.
-    pub(super) fn is_future(&self, now: Timestamp) -> bool {
-        const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
-        self.taken().is_some_and(|at| at.since_ms(now) > AHEAD_MAX_MS)
-    }
+/// Whether a snapshot was taken while its worker's clock was far ahead.
+pub(super) fn is_future(taken: Timestamp, now: Timestamp) -> bool {
+    const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
+    taken.since_ms(now) > AHEAD_MAX_MS
 }
 
 /// Parses `restic snapshots --json`. The newest is first, and those from the future are last.
 pub(super) fn snapshots(listed: &str, now: Timestamp) -> serde_json::Result<Vec<Snapshot>> {
     let mut all = serde_json::from_str::<Option<Vec<Snapshot>>>(listed)?.unwrap_or_default();
-    all.sort_by_key(|one| (!one.is_future(now), one.taken()));
+    all.sort_by_key(|one| (!one.taken().is_some_and(|at| is_future(at, now)), one.taken()));
     all.reverse();
     Ok(all)
-}
-
-/// The newest snapshot, or the one whose ID starts with `id`. `skipped` is the warning about one that `listed` lacks.
-pub(super) fn choose<'a>(
-    listed: &'a [Snapshot],
-    skipped: Option<&str>,
-    claim: &str,
-    id: Option<&str>,
-) -> Result<&'a Snapshot> {
-    let others = Vec::from_iter(listed.iter().take(NAMED_MAX).map(Snapshot::short_id)).join(", ");
-    match (listed.iter().find(|one| one.id.starts_with(id.unwrap_or(""))), skipped) {
-        (Some(chosen), _) if id.is_some() || skipped.is_none() => Ok(chosen),
-        (_, Some(warning)) => bail!(
-            "a backup cannot be read, and may be the one to restore ({warning}); to restore another, set \
-             balsa.dev/restore-from to {claim}@ID with one of [{others}]"
-        ),
-        _ if listed.is_empty() => bail!("the repository has no backup of {claim}"),
-        _ => bail!("the repository has no backup {} of {claim}; the newest are {others}", id.unwrap_or("")),
-    }
 }
 
 #[cfg(test)]
@@ -212,7 +193,7 @@ mod tests {
             ["01-01", "02-09", "01-09"].map(|day| objects::json!({"id": day, "time": format!("2026-{day}T00:00:00Z")}));
         let now = Timestamp::parse("2026-01-10T00:00:00Z").unwrap();
         let sorted = snapshots(&objects::json!(listed).to_string(), now).unwrap();
-        assert_eq!(Vec::from_iter(sorted.iter().map(Snapshot::short_id)), ["01-09", "01-01", "02-09"]);
+        assert_eq!(Vec::from_iter(sorted.iter().map(|one| &one.id)), ["01-09", "01-01", "02-09"]);
     }
 
     #[test]
@@ -227,14 +208,6 @@ mod tests {
             errors.read(line).unwrap();
             assert_eq!(errors.skipped_snapshot.is_some(), is_skipped, "{line}");
         }
-    }
-
-    #[test]
-    fn an_older_backup_never_stands_in_for_an_unreadable_one() {
-        let listed = ["bb", "aa"].map(|id| Snapshot { id: id.into(), time: String::new() });
-        let chosen = |skipped, id| choose(&listed, skipped, "a/b", id).map(Snapshot::short_id).ok();
-        assert_eq!([chosen(None, None), chosen(Some("403"), Some("a"))], [Some("bb".into()), Some("aa".into())]);
-        assert_eq!([chosen(Some("403"), None), chosen(None, Some("c"))], [None, None]);
     }
 
     #[test]

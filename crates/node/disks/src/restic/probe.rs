@@ -72,24 +72,28 @@ impl Probe {
         if has_config {
             bail!("another process has just created the repository");
         }
-        for directory in ["snapshots/", "index/", "data/"] {
-            match bucket.has_any(directory).await {
-                Ok(false) => {}
-                Ok(true) => {
-                    bail!("the repository has data but no file `config`; restore that file, or use another path")
-                }
-                Err(Error::Rejected { code, .. }) if code == "NoSuchBucket" => return Ok(()),
-                Err(error) => return Err(error).context("cannot list the repository"),
-            }
-        }
-        for key in bucket.list("keys/", KEYS_MAX).await.context("cannot list the repository")? {
-            let id = key.strip_prefix("keys/").unwrap_or("");
-            if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                bucket.delete(&key).await.context("cannot remove the key of an unfinished repository")?;
-            }
-        }
-        Ok(())
+        prepare_creation(&bucket, "").await
     }
+}
+
+/// The same for the repository in the directory `start`, which has no `config`.
+pub async fn prepare_creation(bucket: &Bucket, start: &str) -> Result<()> {
+    for directory in ["snapshots/", "index/", "data/"] {
+        match bucket.has_any(&format!("{start}{directory}")).await {
+            Ok(false) => {}
+            Ok(true) => bail!("the repository has data but no file `config`; restore that file, or use another path"),
+            Err(Error::Rejected { code, .. }) if code == "NoSuchBucket" => return Ok(()),
+            Err(error) => return Err(error).context("cannot list the repository"),
+        }
+    }
+    let keys = format!("{start}keys/");
+    for key in bucket.list(&keys, KEYS_MAX).await.context("cannot list the repository")? {
+        let id = key.strip_prefix(&keys).unwrap_or("");
+        if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            bucket.delete(&key).await.context("cannot remove the key of an unfinished repository")?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

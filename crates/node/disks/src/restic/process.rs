@@ -2,7 +2,7 @@
 
 use super::output::{self, Errors, Lines};
 use super::sandbox::{Launch, Source, Started};
-use super::{Data, Progress, Repository, proxy};
+use super::{Data, Progress, Repository, Route, proxy};
 use crate::images::{self, FileSystem};
 use crate::{Children, off_thread};
 use anyhow::{Result, anyhow};
@@ -79,7 +79,13 @@ impl Repository {
                 Some(Source::Device { device: images::attach(image).await?, file_system })
             }
         };
-        let ran = self.run_on(source, call, children).await;
+        let mut ran = self.run_on(source, call, children).await;
+        if let (Route::Masters(gateway), Ok(ran)) = (&self.route, &mut ran)
+            && !ran.status.success()
+        {
+            let why = children.cancel.unless_cancelled(gateway.last_error()).await.unwrap_or_default();
+            ran.unreachable = why.or(ran.unreachable.take());
+        }
         off_thread(&self.sandbox.cgroup, |group| {
             runtime::cgroup::remove(group);
             Ok(())
@@ -101,6 +107,10 @@ impl Repository {
             arguments: call.arguments.iter().map(ToString::to_string).collect(),
             environment: self.environment.clone().into_iter().collect(),
             ca_bundle: self.ca_bundle.clone(),
+            rest_path: match &self.route {
+                Route::Masters(gateway) => Some(gateway.repository_path()),
+                Route::Storage { .. } => None,
+            },
             stdin: children.stdin()?,
         };
         let Started { mut child, proxy: listener, data } = self.sandbox.start(launch).await?;
@@ -118,13 +128,19 @@ impl Repository {
             Ok(())
         };
         let complaining = read_errors(stderr, data.as_ref(), &mut errors);
+        let serving = async {
+            match &self.route {
+                Route::Storage { destinations, .. } => proxy::serve(listener, &**destinations, &mut unreachable).await,
+                Route::Masters(gateway) => gateway.serve(listener, &mut unreachable).await,
+            }
+        };
         // The errors come before the proxy, so a backup that has left a file out rarely uploads its snapshot.
         let ended = tokio::select! {
             biased;
             read = futures::future::try_join(complaining, printing) => read.map(drop),
             cancelled = children.cancel.cancelled() => Err(cancelled),
             late = expired(call.timeout) => Err(late),
-            forbidden = proxy::serve(listener, &*self.destinations, &mut unreachable) => Err(forbidden.into()),
+            forbidden = serving => Err(forbidden.into()),
         };
         if ended.is_err() {
             drop(child.start_kill());

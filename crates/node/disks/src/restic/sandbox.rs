@@ -44,6 +44,8 @@ pub(super) struct Launch {
     pub(super) arguments: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
     pub(super) ca_bundle: Option<String>,
+    /// The path of the repository, if the proxy is itself a REST server.
+    pub(super) rest_path: Option<String>,
     pub(super) stdin: Stdio,
 }
 
@@ -106,6 +108,9 @@ impl Sandbox {
         }
         command.args(launch.arguments).env_clear().envs(launch.environment);
         command.envs([("HTTP_PROXY", &url), ("HTTPS_PROXY", &url)]).env("RESTIC_PROGRESS_FPS", "1");
+        if let Some(path) = &launch.rest_path {
+            command.env("RESTIC_REPOSITORY", format!("rest:http://{}{path}", proxy.local_addr()?));
+        }
         command.env("GOMEMLIMIT", (self.memory_bytes / 4 * 3).to_string());
         command.stdin(launch.stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         Ok(Started {

@@ -7,7 +7,7 @@ mod helper;
 mod link;
 mod process;
 mod rsync;
-mod tree;
+pub(crate) mod tree;
 
 pub use helper::{HELPER_COMMAND, run_helper};
 pub use link::{Frame, Link, Wire};

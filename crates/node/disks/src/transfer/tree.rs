@@ -16,7 +16,7 @@ pub(super) const HOST_ATTRIBUTES: [&str; 7] =
     ["security.selinux", "security.ima", "security.evm", "security.SMACK64", "trusted.SGI_ACL_", "btrfs.", "bcachefs"];
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 /// Linux allows this much for a value, and for the list of names.
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 /// The digest of a path.
 pub(super) type Id = [u8; 16];
@@ -27,6 +27,12 @@ pub(super) struct Entry<'a> {
     pub(super) meta: &'a Metadata,
     /// The position of its directory in the walk. The root has the position 0, and is its own parent.
     pub(super) parent: usize,
+}
+
+/// Whether an extended attribute belongs to the file, and not to its host.
+pub(crate) fn is_copied(name: &[u8]) -> bool {
+    let is_of_host = HOST_ATTRIBUTES.iter().chain(&["system."]).any(|start| name.starts_with(start.as_bytes()));
+    !name.is_empty() && (!is_of_host || ACLS.contains(&name))
 }
 
 fn shortened(digest: Sha256) -> Id {
@@ -86,11 +92,7 @@ impl Describer {
             Err(rustix::io::Errno::NOTSUP) => 0,
             listed => listed?,
         };
-        let is_copied = |name: &&[u8]| {
-            let is_of_host = HOST_ATTRIBUTES.iter().chain(&["system."]).any(|start| name.starts_with(start.as_bytes()));
-            !name.is_empty() && (!is_of_host || ACLS.contains(name))
-        };
-        let mut names = Vec::from_iter(self.names[..size].split(|byte| *byte == 0).filter(is_copied));
+        let mut names = Vec::from_iter(self.names[..size].split(|byte| *byte == 0).filter(|name| is_copied(name)));
         names.sort_unstable();
         for name in names {
             let size = rustix::fs::lgetxattr(path, name, &mut self.value[..])?;

@@ -82,6 +82,7 @@ pub(super) struct World {
     has_written: bool,
     pub(super) scratch: Option<Data>,
     pub(super) volume: Option<Data>,
+    pub(super) is_downloaded: bool,
     pub(super) n_earlier_backups: usize,
     pub(super) new_backups: Vec<Data>,
 
@@ -241,7 +242,10 @@ impl World {
             Step::FindExisting if self.volume.is_some() => return Flow::Finished,
             Step::CreateScratch if operation == Operation::Provision => self.scratch = Some(Data::Consistent),
             Step::Copy => self.scratch = self.scratch.map(|_| read),
-            Step::Download => self.scratch = self.scratch.map(|_| Data::Consistent),
+            Step::Download => {
+                self.scratch = self.scratch.map(|_| Data::Consistent);
+                self.is_downloaded = self.scratch.is_some();
+            }
             Step::Thaw => self.is_frozen = false,
             Step::RunAfterHooks => self.is_hooked = false,
             Step::Upload => self.new_backups.push(match operation {

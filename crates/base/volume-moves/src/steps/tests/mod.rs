@@ -46,6 +46,7 @@ fn is_done(world: &World, operation: Operation) -> bool {
     match operation {
         Operation::Provision | Operation::Restore | Operation::Clone | Operation::Snapshot => world.volume.is_some(),
         Operation::BackUpCopy | Operation::BackUpDirectory | Operation::BackUpMount => !world.new_backups.is_empty(),
+        Operation::Verify => world.is_downloaded && world.volume.is_none(),
         Operation::Delete => world.volume.is_none(),
         Operation::Publish => world.is_complete && world.is_published,
         Operation::Expand => world.is_size_reported,

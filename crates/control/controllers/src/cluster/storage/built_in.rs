@@ -133,6 +133,10 @@ pub(super) fn new_volume(
     if !has_capability(&node.value(), CAPABILITY_VOLUME_DRIVERS) {
         return Err(format!("this claim needs a worker with containerd on node {}", node.key.name));
     }
+    let uses_bucket = claim.is_restore && record.annotation(backup::SECRET).is_none();
+    if uses_bucket && !has_capability(&node.value(), backup::CAPABILITY) {
+        return Err(format!("this claim needs a worker of version 0.7 or newer on node {}", node.key.name));
+    }
     if let Some(holder) = holder.filter(|holder| node.key.name != holder) {
         return Err(format!("the data source is on node {holder}, so the claim's pod must run there"));
     }

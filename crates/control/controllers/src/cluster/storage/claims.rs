@@ -3,7 +3,7 @@
 //! The claim and the volume are written in one transaction, so they never disagree.
 
 use super::placement::{self, Next};
-use super::{BOUND_BY_CONTROLLER, COMPONENT, built_in};
+use super::{BOUND_BY_CONTROLLER, COMPONENT, built_in, missing};
 use crate::wakes::versions;
 use crate::workloads::workload::{is_finished, set_annotation, without_finalizer};
 use crate::{Context, Definition, Plan};
@@ -107,6 +107,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         if is_ours || (was_ours && stored.header.deletion.is_none()) { None } else { volume.mismatch(&claim) }
     });
     match (stored, problem) {
+        (Some(stored), None) if stored.annotation(volumes::moves::MISSING).is_some() => {
+            missing::reconcile(record, stored, context, &mut plan)
+        }
         (Some(stored), None) => bind(record, stored, context, &mut plan),
         (_, why) => {
             let message = format!("Cannot bind to volume {}: {}", claim.volume, why.unwrap_or_default());
@@ -311,6 +314,9 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
                 .current_volume_attributes_class_name()
                 .set(PersistentVolume::of(&volume).spec().member("volumeAttributesClassName").to_value());
         }
+    }
+    if PersistentVolumeClaim::of(&claim).status().phase() == ClaimPhase::Lost {
+        volumes::remove_conditions(&mut claim, &[missing::CONDITION]);
     }
     PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Bound);
     PersistentVolumeClaim::edit(&mut claim)

@@ -9,6 +9,7 @@ pub(crate) mod backups;
 mod built_in;
 pub(crate) mod claims;
 pub(crate) mod ephemeral;
+mod missing;
 mod placement;
 pub(crate) mod snapshots;
 pub(crate) mod volumes;

@@ -9,6 +9,7 @@ use objects::views::{Pod, PodPhase};
 use objects::volumes::backup::{AFTER, BEFORE, CONTAINER};
 use objects::{Event, Value, ValueExt, storage};
 use runtime::ContainerState;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,9 +63,11 @@ pub(super) fn users(state: &State, claim: &Subject) -> Vec<(Value, String)> {
     state.pods.lock().values().filter_map(user).collect()
 }
 
-pub(super) async fn run_before(state: &State, claim: &Subject) -> Result<()> {
+/// `others` are the claims that are copied at the same moment. Each pod's hook runs once.
+pub(super) async fn run_before(state: &State, claim: &Subject, others: &[&Subject]) -> Result<()> {
     let directory = owed_dir(&state.options.dir);
-    for (pod, _) in users(state, claim) {
+    let pods = others.iter().chain([&claim]).flat_map(|claim| users(state, claim));
+    for pod in BTreeMap::from_iter(pods.map(|(pod, _)| (Pod::of(&pod).uid().to_string(), pod))).into_values() {
         if pod.annotation(AFTER).is_some() {
             let path = directory.join(format!("{}.{}", claim.uid, Pod::of(&pod).uid()));
             blocking(|| std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(path, "")))?;

@@ -7,6 +7,7 @@ use volume_protocol::Job;
 #[derive(Default)]
 pub(crate) struct Jobs {
     pub(super) listed: watch::Sender<Vec<Job>>,
+    pub(super) waiting: super::moment::Waiting,
 }
 
 fn known(job: pb::VolumeJob) -> Option<Job> {

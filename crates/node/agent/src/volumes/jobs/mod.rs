@@ -2,13 +2,15 @@
 //!
 //! `volume_steps` decides the order of a job's steps, and `work` performs them. One task at a time acts for an object.
 
+mod backup;
 mod destinations;
 mod hooks;
 mod journal;
 pub(crate) mod masters;
+mod moment;
 mod mounted;
 mod receive;
-mod rename;
+pub(super) mod rename;
 mod send;
 mod sweep;
 mod transfer;
@@ -102,7 +104,9 @@ async fn attend(state: Arc<State>, job: Job) {
             tokio::time::sleep(RESTART_AFTER).await;
         }
         // The masters start the next attempt at a backup or a transfer.
-        if result.is_ok() || matches!(job.work, Work::Backup { .. } | Work::Send(_) | Work::Receive(_)) {
+        if result.is_ok()
+            || matches!(job.work, Work::Backup { .. } | Work::Verify { .. } | Work::Send(_) | Work::Receive(_))
+        {
             break;
         }
         let pause = Duration::from_millis(RETRY.delay_ms(n_failures));

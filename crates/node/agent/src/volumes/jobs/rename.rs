@@ -21,8 +21,10 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A pod has a link to a `local` volume from before its first container starts until its last process has exited.
-fn is_linked(data: &Path, handle: &str) -> io::Result<bool> {
+/// The UIDs of the pods with a link to a `local` volume. A pod has it from before its first container starts until its last
+/// process has exited.
+pub(crate) fn linked_pods(data: &Path, handle: &str) -> io::Result<Vec<String>> {
+    let mut uids = Vec::new();
     for pod in unless_gone(std::fs::read_dir(volumes_dir(data)))?.into_iter().flatten() {
         let pod = pod?;
         if !pod.file_type()?.is_dir() {
@@ -32,11 +34,15 @@ fn is_linked(data: &Path, handle: &str) -> io::Result<bool> {
             let volume = volume?;
             let target = if volume.file_type()?.is_symlink() { unless_gone(volume.path().read_link())? } else { None };
             if target.is_some_and(|target| target.ends_with(Path::new("persistent").join(handle))) {
-                return Ok(true);
+                uids.push(pod.file_name().to_string_lossy().into_owned());
             }
         }
     }
-    Ok(false)
+    Ok(uids)
+}
+
+fn is_linked(data: &Path, handle: &str) -> io::Result<bool> {
+    Ok(!linked_pods(data, handle)?.is_empty())
 }
 
 pub(super) fn is_in_use(state: &State, job: &Job) -> Result<bool> {

@@ -33,7 +33,10 @@ struct Leftover<'a> {
 impl Leftover<'_> {
     async fn undo(&self, step: Step) -> Result<()> {
         match step {
-            Step::Thaw => copies::thaw_leftover(self.state, &self.entry.source.1).await,
+            Step::Thaw => {
+                copies::thaw_leftover(self.state, &self.entry.source.1).await?;
+                copies::resume_leftovers(self.state).await
+            }
             Step::RemoveScratch => {
                 Store::in_data_dir(&self.state.options.dir).remove_scratch(&self.entry.scratch).await
             }

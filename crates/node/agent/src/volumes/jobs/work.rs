@@ -1,19 +1,20 @@
 //! Performs the steps of one attempt at a job.
 
-use super::destinations::Checked;
 use super::journal::{Entry, Journal};
+use super::moment::{Moment, Slot};
 use super::mounted::{self, Mounted};
-use super::turns::{self, Turn};
+use super::turns::Turn;
 use super::{hooks, rename, sweep, transfer};
 use crate::tasks::blocking;
 use crate::volumes::copies::{self, Copying};
 use crate::volumes::{State, drivers, faults};
 use anyhow::{Context, Result, bail};
-use disks::restic::{Data, Repository, Sandbox};
-use disks::{Cancel, Children, Reservation, Store, Volume};
+use disks::mirror::NoMoment;
+use disks::restic::Repository;
+use disks::{Cancel, Children, Store, Volume};
 use objects::storage::LOCAL_DRIVER;
 use objects::volumes::protocol::Source;
-use objects::volumes::{SIZED_DRIVER, digest};
+use objects::volumes::{SIZED_DRIVER, is_built_in};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,31 +27,36 @@ use volume_protocol::{Error, Job, Outcome, Request, Response, Work};
 const RELEASE_AGAIN: Duration = Duration::from_millis(200);
 /// A pod and its claim can be deleted before the volume is unmounted. Until then, that is no failure.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(30);
-/// While another claim creates the repository.
-const CREATE_AGAIN: Duration = Duration::from_secs(2);
 
 /// An unfinished volume, or the copy that a backup reads.
-enum Scratch {
+pub(super) enum Scratch {
     Local(PathBuf),
     Sized(Volume),
 }
 
-struct Attempt {
-    state: Arc<State>,
-    job: Job,
-    store: Store,
-    cancel: Cancel,
-    progress: watch::Sender<u8>,
+pub(super) struct Attempt {
+    pub(super) state: Arc<State>,
+    pub(super) job: Job,
+    pub(super) store: Store,
+    pub(super) cancel: Cancel,
+    pub(super) progress: watch::Sender<u8>,
     journal: Journal,
     is_withdrawn: bool,
-    outcome: Outcome,
+    pub(super) outcome: Outcome,
     /// What earlier steps have made.
-    turn: Option<Turn>,
-    repository: Option<Repository>,
-    is_check_due: bool,
-    mounted: Option<Mounted>,
-    scratch: Option<Scratch>,
+    pub(super) turn: Option<Turn>,
+    pub(super) repository: Option<Repository>,
+    pub(super) is_check_due: bool,
+    pub(super) mounted: Option<Mounted>,
+    pub(super) scratch: Option<Scratch>,
     copying: Option<Copying>,
+    pub(super) frozen_at: Option<Instant>,
+    /// Only in the backup of a built-in volume from a copy.
+    pub(super) slot: Option<Arc<Slot>>,
+    pub(super) companions: Vec<Arc<Slot>>,
+    pub(super) moment: Option<Moment>,
+    /// Why that backup has no copy.
+    pub(super) no_moment: Option<NoMoment>,
 }
 
 pub(super) fn restic_root(data: &Path) -> PathBuf {
@@ -62,7 +68,11 @@ pub(super) fn cgroup(state: &State, uid: &str) -> Option<String> {
 }
 
 pub(super) fn scratch_handle(job: &Job) -> String {
-    if let Work::Backup { .. } = job.work { format!("backup-{}", job.subject.uid) } else { job.handle.clone() }
+    if let Work::Backup { .. } | Work::Verify { .. } = job.work {
+        format!("backup-{}", job.subject.uid)
+    } else {
+        job.handle.clone()
+    }
 }
 
 /// The handle of the volume that the job reads.
@@ -81,8 +91,8 @@ fn operation(job: &Job) -> Operation {
         Work::Create { source: Source::Backup { .. }, .. } => Operation::Restore,
         Work::Snapshot { .. } => Operation::Snapshot,
         Work::Delete => Operation::Delete,
-        Work::Backup { .. } if job.driver == SIZED_DRIVER => Operation::BackUpCopy,
-        Work::Backup { .. } if job.driver == LOCAL_DRIVER => Operation::BackUpDirectory,
+        Work::Backup { .. } if is_built_in(&job.driver) => Operation::BackUpCopy,
+        Work::Verify { .. } => Operation::Verify,
         Work::Backup { .. } => Operation::BackUpMount,
         Work::Send(_) => Operation::Send,
         Work::Receive(_) => Operation::Receive,
@@ -105,8 +115,10 @@ pub(super) async fn run(
     if let Work::Send(details) | Work::Receive(details) = job.work.clone() {
         return transfer::run(transfer::Shared::new(state, job, details, cancel), journal, progress).await;
     }
-    let (steps, store) = (operation(&job).steps(), Store::in_data_dir(&state.options.dir));
+    let operation = operation(&job);
+    let store = Store::in_data_dir(&state.options.dir);
     let mut attempt = Attempt {
+        slot: (operation == Operation::BackUpCopy).then(|| state.jobs.waiting.add(&job)),
         state,
         job,
         store,
@@ -121,11 +133,17 @@ pub(super) async fn run(
         mounted: None,
         scratch: None,
         copying: None,
+        frozen_at: None,
+        companions: Vec::new(),
+        moment: None,
+        no_moment: None,
     };
-    let result = steps::run(&mut attempt, steps).await;
-    // If even the undoing has failed, the watchdog must not outlive the lock of the source.
-    if let Some(copying) = attempt.copying.take() {
-        drop(copying.thaw().await);
+    let mut result = attempt.run(operation).await;
+    if result.is_err() && attempt.can_read_without_copy() {
+        attempt.slot = None;
+        attempt.scratch = None;
+        let is_local = attempt.job.driver == LOCAL_DRIVER;
+        result = attempt.run(if is_local { Operation::BackUpDirectory } else { Operation::BackUpMount }).await;
     }
     match result {
         Ok(warnings) => {
@@ -156,6 +174,7 @@ impl Host for Attempt {
             faults::around(step, &cancel, self.step(step)).await
         };
         checked.await.map_err(|error| {
+            self.no_moment = self.no_moment.take().or(error.downcast_ref().cloned());
             tracing::info!(?step, subject, "a step of a volume job failed: {error:#}");
             format!("{error:#}")
         })
@@ -169,21 +188,46 @@ impl Host for Attempt {
 }
 
 /// The steps of every operation come in an order in which this does not fail.
-fn earlier<T>(made: Option<T>) -> Result<T> {
+pub(super) fn earlier<T>(made: Option<T>) -> Result<T> {
     made.context("a step of the job is missing")
 }
 
 impl Attempt {
+    async fn run(&mut self, operation: Operation) -> Result<Vec<steps::Failure>, steps::Failure> {
+        let result = steps::run(self, operation.steps()).await;
+        // If even the undoing has failed, the watchdog must not outlive the lock of the source.
+        if let Some(copying) = self.copying.take() {
+            drop(copying.thaw().await);
+        }
+        if let Some(moment) = self.moment.take() {
+            drop(moment.thaw().await);
+        }
+        result
+    }
+
+    /// A backup that may be inconsistent is better than none. The failed run must have left no guard.
+    fn can_read_without_copy(&self) -> bool {
+        let is_readable = self.job.driver == LOCAL_DRIVER || !hooks::users(&self.state, &self.job.subject).is_empty();
+        self.no_moment.is_some() && self.journal.lock.is_none() && is_readable
+    }
+
+    async fn thaw(&mut self) -> Result<()> {
+        match (self.moment.take(), self.copying.take()) {
+            (Some(moment), _) => moment.thaw().await,
+            (_, Some(copying)) => copying.thaw().await,
+            // The first attempt to thaw has failed, or another backup has made the copy.
+            (None, None) => {
+                copies::thaw_leftover(&self.state, source_handle(&self.job)).await?;
+                copies::resume_leftovers(&self.state).await
+            }
+        }
+    }
+
     fn children(&self) -> Children {
         Children { lock: self.journal.lock.clone(), cancel: self.cancel.clone() }
     }
 
-    /// The name under which a claim's backups are filed.
-    fn claim(&self) -> String {
-        format!("{}/{}", self.job.subject.namespace, self.job.subject.name)
-    }
-
-    async fn request(&mut self, request: Request) -> Result<Response> {
+    pub(super) async fn request(&mut self, request: Request) -> Result<Response> {
         let result =
             self.cancel.unless_cancelled(crate::volumes::calls::about_job(&self.state, &self.job, request)).await?;
         self.is_withdrawn |= matches!(result, Err(Error::Withdrawn));
@@ -199,26 +243,25 @@ impl Attempt {
             Step::OpenRepository => self.open_repository().await?,
             Step::PrepareRepository => self.prepare_repository(&children).await?,
             Step::UseMount => self.mounted = Some(mounted::acquire(&state, &self.job, &self.cancel).await?),
-            Step::RunBeforeHooks => {
-                self.cancel.unless_cancelled(hooks::run_before(&state, &self.job.subject)).await??
-            }
+            Step::RunBeforeHooks | Step::PrepareCopy | Step::Freeze | Step::Copy if self.has_copy() => {}
+            Step::RunBeforeHooks => self.run_before_hooks().await?,
             Step::CreateScratch => self.create_scratch(&children).await?,
             Step::PrepareCopy => self.prepare_copy().await?,
-            Step::Freeze => earlier(self.copying.as_mut())?.freeze(&state, &children).await?,
-            Step::Copy => earlier(self.copying.as_ref())?.copy(&state, &children).await?,
-            Step::Thaw => {
-                match self.copying.take() {
-                    Some(copying) => copying.thaw().await?,
-                    // The first attempt to thaw has failed.
-                    None => copies::thaw_leftover(&state, source_handle(&self.job)).await?,
-                }
+            Step::Freeze if let Some(moment) = &mut self.moment => moment.freeze(&state, &children).await?,
+            Step::Freeze => {
+                earlier(self.copying.as_mut())?.freeze(&state, &children).await?;
+                self.frozen_at = Some(Instant::now());
             }
+            Step::Copy if let Some(moment) = &mut self.moment => moment.copy(&state, &self.cancel).await?,
+            Step::Copy => earlier(self.copying.as_ref())?.copy(&state, &children).await?,
+            Step::Thaw => self.thaw().await?,
             Step::RunAfterHooks => hooks::run_after(&state, &self.job.subject.uid).await?,
             Step::Upload => self.upload(&children).await?,
             Step::ReleaseMount => mounted::release(&state, &self.job.subject.uid),
             Step::RemoveScratch => {
                 // This unlocks the source of a copy that has not started.
                 self.copying.take_if(|copying| !copying.may_be_frozen());
+                self.moment.take_if(|moment| !moment.may_be_frozen());
                 self.store.remove_scratch(&scratch_handle(&self.job)).await?;
             }
             Step::Prune | Step::Check | Step::List | Step::Unlock => self.maintain_repository(step, &children).await?,
@@ -241,7 +284,7 @@ impl Attempt {
         })?;
         let Some(bytes) = bytes else {
             if source_handle(&self.job).is_empty() {
-                bail!("the snapshot {handle} is not on this node");
+                bail!("the snapshot or copy {handle} is not on this node");
             }
             return Ok(Flow::Continue);
         };
@@ -250,140 +293,32 @@ impl Attempt {
         self.store.sync().await.map(|()| Flow::Finished)
     }
 
-    async fn take_turn(&mut self) -> Result<()> {
-        let namespace = match &self.job.work {
-            Work::Backup { .. } => self.job.subject.namespace.clone(),
-            // The subject of a restore is a PersistentVolume, so only a master knows the namespace.
-            _ => match self.request(Request::Repository).await? {
-                Response::Repository { namespace, .. } => namespace,
-                _ => bail!("the master's response is invalid"),
-            },
-        };
-        let job_bytes = turns::memory_bytes(self.state.options.node.memory_for_pods());
-        self.turn = Some(self.cancel.unless_cancelled(turns::take(&namespace, job_bytes)).await?);
-        Ok(())
-    }
-
-    async fn open_repository(&mut self) -> Result<()> {
-        let Response::Repository { credentials, is_check_due, .. } = self.request(Request::Repository).await? else {
-            bail!("the master's response is invalid");
-        };
-        let (options, uid) = (&self.state.options, &self.job.subject.uid);
-        let sandbox = Sandbox {
-            root: restic_root(&options.dir),
-            hostname: format!("balsa-{:.32}", digest(&format!("{}/{uid}", options.node.name))),
-            cgroup: cgroup(&self.state, uid).context("backups need a worker with containerd")?,
-            memory_bytes: turns::memory_bytes(options.node.memory_for_pods()),
-        };
-        let destinations = Arc::new(Checked::new(self.state.clone(), self.job.clone()));
-        self.repository =
-            Some(self.cancel.unless_cancelled(Repository::open(credentials, sandbox, destinations)).await??);
-        self.is_check_due = is_check_due;
-        Ok(())
-    }
-
-    async fn prepare_repository(&mut self, children: &Children) -> Result<()> {
-        while !earlier(self.repository.as_ref())?.exists(children).await? {
-            if self.request(Request::CreateRepository).await? != Response::Turn(true) {
-                self.cancel.unless_cancelled(tokio::time::sleep(CREATE_AGAIN)).await?;
-                continue;
-            }
-            let repository = earlier(self.repository.as_ref())?;
-            if !repository.exists(children).await? {
-                return repository.create(children).await;
-            }
-        }
-        earlier(self.repository.as_ref())?.remove_stale_locks(children).await
-    }
-
-    async fn maintain_repository(&mut self, step: Step, children: &Children) -> Result<()> {
-        let (repository, claim) = (earlier(self.repository.as_ref())?, self.claim());
-        match (step, &self.job.work) {
-            (Step::Prune, Work::Backup { keep, .. }) => repository.keep_last(&claim, *keep, children).await?,
-            (Step::Check, _) if self.is_check_due => self.outcome.check = Some(repository.check(children).await?),
-            (Step::List, _) => self.outcome.backups = repository.list(&claim, children).await?,
-            (Step::Unlock, _) => {
-                // The lock also expires.
-                if let Err(error) = repository.remove_own_lock(children).await {
-                    tracing::warn!(claim, "cannot remove the lock of a failed backup: {error:#}");
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
     async fn create_scratch(&mut self, children: &Children) -> Result<()> {
-        let Work::Create { bytes, fs_type, is_block, .. } = &self.job.work else { bail!("this job creates nothing") };
-        let path = self.store.scratch(&self.job.handle).await?;
-        self.scratch = Some(if self.job.driver == SIZED_DRIVER {
-            let fs_type = if *is_block { None } else { Some(fs_type.as_str()) };
-            Scratch::Sized(self.store.create(&path, *bytes, fs_type, children).await?)
-        } else {
-            tokio::fs::create_dir(&path).await?;
-            tokio::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).await?;
-            Scratch::Local(path)
-        });
+        let path = self.store.scratch(&scratch_handle(&self.job)).await?;
+        self.scratch = Some(
+            if let Work::Create { bytes, fs_type, is_block, .. } = &self.job.work
+                && self.job.driver == SIZED_DRIVER
+            {
+                let fs_type = if *is_block { None } else { Some(fs_type.as_str()) };
+                Scratch::Sized(self.store.create(&path, *bytes, fs_type, children).await?)
+            } else {
+                tokio::fs::create_dir(&path).await?;
+                tokio::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).await?;
+                Scratch::Local(path)
+            },
+        );
         Ok(())
     }
 
     async fn prepare_copy(&mut self) -> Result<()> {
+        if self.prepare_moment().await? {
+            return Ok(());
+        }
         let (path, is_clone) =
             (self.store.scratch(&scratch_handle(&self.job)).await?, operation(&self.job) == Operation::Clone);
         let copying = Copying::prepare(&self.state, source_handle(&self.job), &path, is_clone, &self.cancel).await?;
         self.scratch = Some(Scratch::Sized(copying.target.clone()));
         self.copying = Some(copying);
-        Ok(())
-    }
-
-    /// What restic reads or writes.
-    fn data(&self) -> Result<Data> {
-        blocking(|| match (&self.mounted, &self.scratch) {
-            (Some(mounted), _) => Ok(mounted.data.clone()),
-            (_, Some(Scratch::Sized(volume))) => volume.data(),
-            (_, Some(Scratch::Local(path))) => Data::directory(path.clone()),
-            (None, None) => Data::directory(self.store.path(&self.job.handle, "")?),
-        })
-    }
-
-    async fn upload(&mut self, children: &Children) -> Result<()> {
-        let (claim, data) = (self.claim(), self.data()?);
-        let report = |percent| self.progress.send_modify(|known| *known = percent);
-        let uploading = earlier(self.repository.as_ref())?.back_up(&claim, &data, &report, children);
-        let outcome = match &self.mounted {
-            Some(mounted) => mounted.while_held(&self.state, &self.cancel, uploading).await?,
-            None => uploading.await?,
-        };
-        self.outcome = outcome;
-        Ok(())
-    }
-
-    /// A `sized` volume already has its space, and a `local` one takes it from the node's disk.
-    async fn make_room(&self, needed: u64) -> Result<Option<Reservation>> {
-        let Scratch::Sized(volume) = earlier(self.scratch.as_ref())? else {
-            return self.store.reserve(needed).await.context("the backup does not fit").map(Some);
-        };
-        let bytes = blocking(|| volume.bytes())?;
-        if needed > bytes {
-            bail!(
-                "the backup has {} MiB, and the claim {} MiB; create a larger claim",
-                needed.div_ceil(1 << 20),
-                bytes >> 20
-            );
-        }
-        Ok(None)
-    }
-
-    async fn download(&mut self, children: &Children) -> Result<()> {
-        let Work::Create { source: Source::Backup { claim, id }, .. } = &self.job.work else {
-            bail!("this job restores nothing")
-        };
-        let report = |percent| self.progress.send_modify(|known| *known = percent);
-        let (repository, data) = (earlier(self.repository.as_ref())?, self.data()?);
-        let backup = repository.choose(claim, id.as_deref(), children).await?;
-        let _reservation = self.make_room(backup.bytes).await?;
-        let restored = repository.restore(&backup, &data, &report, children).await?;
-        self.outcome.id = restored;
         Ok(())
     }
 
