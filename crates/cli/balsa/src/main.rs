@@ -345,7 +345,7 @@ fn run() -> u8 {
     let result = match cli.command {
         Command::Master { config, pause_controllers: false } => master::run(&config, master::Controllers::Run),
         Command::Master { config, pause_controllers: true } => master::run(&config, master::Controllers::Paused),
-        Command::Init(args) => install::setup::init(&args),
+        Command::Init(args) => install::setup::init(&args, &backup::restore_from_bucket),
         Command::Join(args) => install::setup::join(&args),
         Command::Doctor(args) => install::doctor::run(&args),
         Command::Encryption(verb) => install::encryption::run(&verb),

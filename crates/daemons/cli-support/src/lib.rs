@@ -3,6 +3,7 @@
 #[macro_use]
 pub mod output;
 
+pub mod bucket;
 pub mod connection;
 pub mod credentials;
 mod default_kubeconfig;

@@ -3,6 +3,7 @@
 use crate::{CONFIG_DIR, Config, host, ranges};
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use cli_support::bucket::{BucketArgs, Restore};
 use cli_support::progress::Progress;
 use member::config::{Join, MasterConfig, PUBLIC_CONTEXT, PublicAddress, bare_address, check_name, host_of, host_port};
 use member::encryption::Stored;
@@ -84,7 +85,19 @@ pub struct InitArgs {
     /// address is public, or with --public-address.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypt_network: Option<bool>,
+    /// Restore the cluster from the bucket at this URL, in place of creating one. It reads $AWS_ACCESS_KEY_ID and
+    /// $AWS_SECRET_ACCESS_KEY, or prompts for them.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["pod_network", "load_balancer_pool", "encrypt_network"])]
+    restore: Option<String>,
+    /// ID of the backup to restore. Default: the newest.
+    #[arg(long, value_name = "ID", requires = "restore")]
+    backup: Option<String>,
+    #[command(flatten)]
+    bucket: BucketArgs,
 }
+
+/// Restores a bucket's backup for the master that has this configuration file.
+pub type RestoreCluster<'a> = &'a dyn Fn(&Path, Restore) -> Result<()>;
 
 #[derive(clap::Args)]
 pub struct JoinArgs {
@@ -163,6 +176,14 @@ impl Draft {
         Ok(())
     }
 
+    /// For the worker on this master's host. It has no token yet.
+    fn worker_beside(&self, args: &HostArgs) -> Result<Draft> {
+        let mut worker = Draft::new(Role::Worker, &args.of_worker())?;
+        worker.fields["address"] = self.fields["address"].clone();
+        worker.fields["masters"] = json!([host_port(self.fields["address"].as_str().unwrap_or_default(), API_PORT)]);
+        Ok(worker)
+    }
+
     fn address(&self) -> Option<IpAddr> {
         Some((self.fields["address"].as_str()?, 0).to_socket_addrs().ok()?.next()?.ip())
     }
@@ -227,7 +248,41 @@ impl Draft {
     }
 }
 
-pub fn init(args: &InitArgs) -> Result<()> {
+/// The network settings and the tokens are those of the backup.
+fn init_from_bucket(args: &InitArgs, url: &str, restore: RestoreCluster) -> Result<()> {
+    let read =
+        || args.bucket.read(url).map(|(destination, key)| Restore { destination, key, backup: args.backup.clone() });
+    let last_step = "\nThen retire the lost hosts, and restore their volumes:\n  balsa volume restore --lost";
+    if let Some(config) = &args.config {
+        restore(config, read()?)?;
+        println!("\nStart the master:\n  balsa master --config {}\n{last_step}", config.display());
+        return Ok(());
+    }
+    let mut draft = Draft::new(Role::Master, &args.host)?;
+    draft.locate(&args.host, args.vip, ([192, 0, 2, 1], API_PORT).into())?;
+    if let Some(profile) = &args.profile {
+        draft.fields["profile"] = profile.as_str().into();
+    }
+    let worker = args.host.worker.then(|| draft.worker_beside(&args.host)).transpose()?;
+    let wanted = read()?;
+    let create = || draft.write(|_| restore(&draft.path, wanted));
+    match &worker {
+        None => create()?,
+        // The restore adds the worker's token to its file.
+        Some(worker) => worker.write(|config| {
+            create()?;
+            config.key_file().keys_for(&Stored::Nothing).map(drop)
+        })?,
+    }
+    print_starts(&draft, worker.as_ref());
+    println!("{last_step}");
+    Ok(())
+}
+
+pub fn init(args: &InitArgs, restore: RestoreCluster) -> Result<()> {
+    if let Some(url) = &args.restore {
+        return init_from_bucket(args, url, restore);
+    }
     if let Some(config) = &args.config {
         return member::join::init(config);
     }
@@ -255,12 +310,10 @@ pub fn init(args: &InitArgs) -> Result<()> {
             Ok((member::join::create_cluster(config)?, config.clone()))
         })
     };
-    let mut worker = args.host.worker.then(|| Draft::new(Role::Worker, &args.host.of_worker())).transpose()?;
+    let mut worker = args.host.worker.then(|| draft.worker_beside(&args.host)).transpose()?;
     let (bootstrap, config) = match &mut worker {
         None => create()?,
         Some(worker) => {
-            let own = host_port(draft.fields["address"].as_str().unwrap_or_default(), API_PORT);
-            (worker.fields["address"], worker.fields["masters"]) = (draft.fields["address"].clone(), json!([own]));
             // The worker is checked before the cluster is created, and then gets its token.
             let created = worker.write(|_| create())?;
             let trust = created.0.trust(&DataDir(created.1.data_dir.clone()).ca()?);
@@ -273,6 +326,7 @@ pub fn init(args: &InitArgs) -> Result<()> {
     println!("Created a new cluster.");
     print_starts(&draft, worker.as_ref());
     print!("{}", next_steps(&config, &bootstrap, args.host.worker));
+    member::join::print_recovery_key(&bootstrap);
     Ok(())
 }
 
@@ -498,7 +552,11 @@ mod tests {
             pod_network: None,
             load_balancer_pool: None,
             encrypt_network: None,
+            restore: None,
+            backup: None,
+            bucket: BucketArgs::default(),
         };
+        let init = |args| init(args, &|_, _| unreachable!());
         DataDir::create(&path("data-worker")).unwrap().write("photo.jpg", "").unwrap();
         assert!(init(&args).is_err() && !path("data").exists() && !path("etc/worker.yaml").exists());
         std::fs::remove_file(path("data-worker/photo.jpg")).unwrap();

@@ -199,7 +199,7 @@ impl Cluster for ClusterService {
             answered_by_id: self.node.id(),
             members: self.members(),
             epoch: self.epoch,
-            backup: backup::schedule::told(&view),
+            backup: backup::status(&view),
             registry: images::status(&self.images),
             margin: Some(raft_node::margin(&status.members)),
         }))

@@ -79,21 +79,21 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
             (condition(&node.value(), "Ready") == "True").into(),
         );
     }
-    let may_have_backups =
-        |claim: &&std::sync::Arc<objects::Record>| claim.annotation(objects::volumes::backup::SECRET).is_some();
-    for record in view.list(objects::registry::PERSISTENT_VOLUME_CLAIM, "", None).filter(may_have_backups) {
+    for record in view.list(registry::PERSISTENT_VOLUME_CLAIM, "", None) {
+        let Ok(policy) = api::backup_policy::of(record, view) else { continue };
         let claim = record.value();
         if let Ok(status) = objects::volumes::backup::Status::of(&claim)
-            && status.checked_ms.is_some()
+            && (status.checked_ms.is_some() || status.verification.is_some())
         {
+            let has_failed = status.verification.is_some_and(|last| !last.error.is_empty());
             scrape.add(
                 "balsa_volume_backup_check_failed",
-                "Whether the last check of a claim's repository failed.",
+                "Whether the last check of a claim's repository, or the last verification of its backup, failed.",
                 &[("namespace", &record.key.namespace), ("persistentvolumeclaim", &record.key.name)],
-                (!status.check_error.is_empty()).into(),
+                (has_failed || !status.check_error.is_empty()).into(),
             );
         }
-        if let Some(at) = objects::volumes::backup::Policy::of(&claim).and_then(|policy| policy.overdue_at(&claim)) {
+        if let Some(at) = api::backup_policy::overdue_at(&policy, &claim, view) {
             scrape.add(
                 "balsa_volume_backup_deadline_timestamp_seconds",
                 "When the next scheduled backup of a claim is overdue.",
@@ -102,7 +102,7 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
             );
         }
     }
-    if let Some(backup) = backup::schedule::told(view) {
+    if let Some(backup) = backup::status(view) {
         scrape.add(
             "balsa_backup_last_success_timestamp_seconds",
             "When the last scheduled backup was written; 0 if none was.",

@@ -190,7 +190,7 @@ async fn serve(
     belong(&config, &dir, &start, &mut consensus, &api).await?;
     begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
     tokio::spawn(crate::fitness::record_start(site, start.identity.clone(), consensus.node.store()));
-    crate::level_hold::serve(&consensus.node, &dir)?;
+    crate::level_hold::serve(&consensus.node, &dir, &api.backups, start.bootstrap.is_some())?;
     let manifests = config.manifests.clone().unwrap_or_else(|| dir.path("manifests"));
     if config.manifests.is_some() && !manifests.is_dir() {
         tracing::error!(directory = %manifests.display(), "manifests: the directory does not exist");
@@ -356,6 +356,7 @@ impl Consensus {
 struct Api {
     front: Front,
     cluster: Arc<ClusterService>,
+    backups: Arc<backup::Keeper>,
     stop: watch::Sender<bool>,
     /// The address that is being let go of, when it is a virtual one.
     leaving: watch::Sender<Option<IpAddr>>,
@@ -424,6 +425,8 @@ impl Api {
             crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3, &scraped.4, &scraped.5)
         });
         let rest = api_rest::router(front.clone(), config.api_addr(), ready, metrics);
+        let backups = backup::Keeper::new(config, &start.identity, &front, node, &images);
+        let rest = backup::bucket::route(&backups, &threads.transfers, rest);
         let router = faces(&front, node, grpc, crate::images::route(&images, rest));
         let listener = bind(config, config.api_port).await?.into_std()?;
         let served = listen::Served {
@@ -438,7 +441,7 @@ impl Api {
         let _entered = threads.sessions.enter();
         let ends = Ends { stop: stopped, leaving: left };
         let served = tokio::spawn(listen::serve(TcpListener::from_std(listener)?, tls.api.clone(), served, ends));
-        Ok(Api { front, cluster, stop, leaving, served })
+        Ok(Api { front, cluster, backups, stop, leaving, served })
     }
 }
 
@@ -542,6 +545,7 @@ fn begin_work(
             api.cluster.images.clone(),
         ));
     }
+    front::spawn(backup::local::keep(api.backups.clone()));
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
@@ -559,6 +563,10 @@ fn begin_work(
     tasks.heartbeats.into_iter().for_each(|task| drop(threads.sessions.spawn(task)));
     tokio::spawn(tasks.routing);
     let (gated, images) = (node.clone(), api.cluster.images.clone());
+    let backups = api.backups.clone();
+    threads.transfers.spawn(async move {
+        crate::upkeep::supervise(move || backup::bucket::keep(backups.clone()));
+    });
     tokio::spawn(async move {
         crate::floor::reached(&gated).await;
         images.start();

@@ -29,8 +29,8 @@ pub(crate) struct Options {
     /// File with the packages' checksums, as `sha256sum` prints them. Defaults to SHA256SUMS in each package's directory.
     #[arg(long, value_name = "FILE")]
     checksums: Option<PathBuf>,
-    /// File for the backup that is saved first. Defaults to a new file in the current directory. An existing file is kept,
-    /// and a new one is written beside it.
+    /// Also save an unencrypted backup to this file first. An existing file is kept, and a new one is written beside it.
+    /// Each upgraded master saves an encrypted one on its disk.
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
     /// Number of workers that are upgraded at once, after the first.
@@ -276,13 +276,9 @@ impl Rollout<'_> {
 }
 
 /// A resumed upgrade must not replace the backup from before its start.
-fn backup_file(wanted: Option<&Path>) -> PathBuf {
+fn backup_file(wanted: &Path) -> PathBuf {
     let dated = format!("balsa-before-upgrade-{}.backup", cli_support::now().rfc3339().replace([':', '-'], ""));
-    match wanted {
-        Some(file) if file.exists() => file.with_file_name(dated),
-        Some(file) => file.into(),
-        None => dated.into(),
-    }
+    if wanted.exists() { wanted.with_file_name(dated) } else { wanted.into() }
 }
 
 pub(crate) fn run(options: &Options, save_backup: SaveBackup) -> Result<()> {
@@ -299,7 +295,9 @@ pub(crate) fn run(options: &Options, save_backup: SaveBackup) -> Result<()> {
         return Ok(());
     }
     if !due.is_empty() {
-        save_backup(backup_file(options.backup.as_deref()), options.target.at.clone()).context("saving the backup")?;
+        if let Some(file) = &options.backup {
+            save_backup(backup_file(file), options.target.at.clone()).context("saving the backup")?;
+        }
         let [timeout, observation] = [options.timeout, options.observe].map(Duration::from_secs);
         let rollout = Rollout { cluster: &cluster, timeout, observation, level };
         let upgraded = runtime.block_on(rollout.all(due, options.batch.into()));

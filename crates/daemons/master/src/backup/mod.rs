@@ -1,13 +1,19 @@
 //! `balsa backup`: saves the whole state of a cluster to one file, tells of one, restores one.
 
+pub(crate) mod bucket;
 mod contents;
 mod encryption;
+mod host_worker;
+mod keeper;
+pub(crate) mod local;
 mod restore;
 mod s3;
 pub(crate) mod schedule;
 pub(crate) mod service;
 
+pub use bucket::restore::run as restore_from_bucket;
 pub(crate) use contents::{Contents, WITH_IMAGES};
+pub(crate) use keeper::Keeper;
 pub(crate) use restore::{fresh, settle, unchanged};
 
 use anyhow::{Context, Result, bail};
@@ -114,6 +120,16 @@ pub fn run(verb: Verb) -> Result<()> {
             restore::Knows { skip_revisions, epoch_above, force },
             output,
         ),
+    }
+}
+
+/// The state of the scheduled backups. With both a `backup` section and a bucket, this is the one that needs attention.
+pub(crate) fn status(view: &state::View) -> Option<pb::BackupStatus> {
+    let of_bucket = bucket::progress::Progress::status(view);
+    let has_problem = |status: &pb::BackupStatus| !status.failure.is_empty() || !status.untidied.is_empty();
+    match (schedule::told(view), of_bucket) {
+        (Some(configured), Some(of_bucket)) if has_problem(&configured) && !has_problem(&of_bucket) => Some(configured),
+        (configured, of_bucket) => of_bucket.or(configured),
     }
 }
 

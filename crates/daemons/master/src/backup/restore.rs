@@ -3,6 +3,7 @@
 //! The new state is made in a folder that nothing names; the identity, written last, makes all of it
 //! valid at once. An interrupted restore is run again; what it says is to be removed before, when it came that far.
 
+use super::host_worker::HostWorker;
 use crate::recover;
 use crate::serve;
 use anyhow::{Context, Result, bail};
@@ -15,15 +16,16 @@ use member::config::MasterConfig;
 use member::encryption::{KeyFile, Stored};
 use member::files::{DataDir, Identity, UNBORN};
 use member::join;
-use objects::{Revision, Timestamp, json};
+use objects::{Record, Revision, Timestamp, json};
 use protos::cluster as pb;
 use raft_disk::{OpenError, RocksDisk};
 use raft_node::{Disk, Founding};
 use state::backup::{Manifest, Reader, epoch_after};
 use std::collections::BTreeSet;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use trust::{Destination, Trust};
 
 /// Ten years, by which no clock was ahead when a group was made: none would have a greater epoch for as long.
 const EPOCH_AHEAD_MAX: u64 = 10 * 365 * 24 * 3_600_000;
@@ -36,6 +38,52 @@ pub(super) struct Knows {
     pub(super) force: bool,
 }
 
+/// The plain text of a backup.
+pub(super) struct Source<'a> {
+    /// For messages.
+    pub(super) name: String,
+    pub(super) plain: Box<dyn Read>,
+    /// The bucket that it came from, and the function that stores its image layers.
+    pub(super) bucket: Option<(Destination, &'a dyn Fn())>,
+}
+
+pub(super) struct Restored {
+    pub(super) manifest: Manifest,
+    /// The images that lack a layer.
+    pub(super) incomplete: Vec<String>,
+    identity: Identity,
+    begins: Revision,
+    admin: PathBuf,
+}
+
+/// What a restore changes in the cluster's Secret, and adds to the backup.
+struct Additions<'a> {
+    bucket: Option<(Destination, &'a dyn Fn())>,
+    worker: Option<HostWorker>,
+}
+
+impl Additions<'_> {
+    /// Returns the row of the Secret, if that has changed.
+    fn edit(&mut self, record: &Record) -> Result<Option<Vec<u8>>> {
+        let mut secret = record.value();
+        let before = Trust::read(&secret);
+        let mut trust = before.clone();
+        if let Some((destination, _)) = &self.bucket {
+            let since_ms = before.backups.destination.as_ref().map_or(0, |old| old.since_ms);
+            trust.backups.destination = Some(Destination { since_ms, ..destination.clone() });
+        }
+        if let Some(worker) = &mut self.worker {
+            worker.admit(&mut trust)?;
+        }
+        if trust == before {
+            return Ok(None);
+        }
+        trust.write(&mut secret)?;
+        let changed = Record::seal(record.key.clone(), record.header.revision, &objects::record::encode(&secret))?;
+        Ok(Some(state::snapshot::record_bytes(&changed)))
+    }
+}
+
 pub(super) fn run(
     file: &Path,
     identity_file: Option<&Path>,
@@ -43,6 +91,16 @@ pub(super) fn run(
     knows: Knows,
     output: Format,
 ) -> Result<()> {
+    let open = || {
+        let name = file.display().to_string();
+        let plain = super::encryption::decrypt(super::open(file)?, identity_file).with_context(|| name.clone())?;
+        Ok(Source { name, plain, bucket: None })
+    };
+    let Restored { manifest, incomplete, identity, begins, admin } = restore(config, knows, open)?;
+    tell(&identity.name, &identity, begins, &admin, &manifest, &incomplete, output)
+}
+
+pub(super) fn restore<'a>(config: &Path, knows: Knows, open: impl FnOnce() -> Result<Source<'a>>) -> Result<Restored> {
     let (path, config) = (config, MasterConfig::load(config)?);
     let site = member::startup::Site::of_master(path, &config)?;
     site.check_place()?;
@@ -56,10 +114,9 @@ pub(super) fn run(
             knows.epoch_above
         );
     }
-    let source =
-        super::encryption::decrypt(super::open(file)?, identity_file).with_context(|| format!("{}", file.display()))?;
+    let Source { name, plain, bucket } = open()?;
     let progress = Progress::bytes("Restoring the backup");
-    let reader = Reader::open(progress.reader(source)).with_context(|| format!("{}", file.display()))?;
+    let reader = Reader::open(progress.reader(plain)).with_context(|| name.clone())?;
     let manifest = reader.manifest().clone();
     // The two clocks there are: the master's that took it, and the leaders' that stamped what it holds, of whom one may
     // have been ahead for a while. Too early an instant only skips more revisions.
@@ -71,12 +128,14 @@ pub(super) fn run(
         name: config.name.clone(),
         epoch: epoch_after(manifest.epoch.max(knows.epoch_above), cli_support::now()),
     };
-    let told = || format!("cannot restore {} (nothing was restored)", file.display());
+    let told = || format!("cannot restore {name} (nothing was restored)");
+    let mut additions = Additions { bucket, worker: HostWorker::beside(path, &config, &manifest.cluster_id) };
     let alone = || {
         drop(progress);
         looks_around(&dir, &config, &identity, &manifest, knows.force)
     };
-    let incomplete = make(&dir, &config, reader, begins, &identity, alone).with_context(told).inspect_err(|_| {
+    let incomplete = make(&dir, &config, (reader, &mut additions), begins, &identity, alone);
+    let incomplete = incomplete.with_context(told).inspect_err(|_| {
         // What there is of it holds every secret, and is of no use without an identity.
         let removed = dir.remove_unborn().and_then(|()| match dir.identity()? {
             None => dir.remove_raft(&identity.raft_dir()).and_then(|()| dir.remove("admin.kubeconfig")),
@@ -87,7 +146,10 @@ pub(super) fn run(
         }
     })?;
     site.reset();
-    tell(&config.name, &identity, begins, &dir.path("admin.kubeconfig"), &manifest, &incomplete, output)
+    if let Some(Err(error)) = additions.worker.map(HostWorker::hand_over) {
+        eprintln!("warning: this host's worker needs a token from `balsa token create --name NAME`: {error:#}");
+    }
+    Ok(Restored { manifest, incomplete, identity, begins, admin: dir.path("admin.kubeconfig") })
 }
 
 /// Asks the masters that the backup knows, with the certificate that has just come of it, whether they live. Refused where who
@@ -174,7 +236,7 @@ fn serves_without(told: &[pb::StatusResponse], peer_addr: &str) -> Option<String
 fn make(
     dir: &DataDir,
     config: &MasterConfig,
-    mut reader: Reader<impl Read>,
+    (mut reader, additions): (Reader<impl Read>, &mut Additions),
     begins: Revision,
     identity: &Identity,
     alone: impl FnOnce() -> Result<()>,
@@ -184,10 +246,11 @@ fn make(
     let mut founding = Founding::on(disk.clone());
     let secret_key = secret_key();
     let (mut secret, mut catalog) = (None, image_registry::Catalog::default());
-    while let Some(row) = reader.next_row()? {
+    while let Some(mut row) = reader.next_row()? {
         catalog.add(&row.record)?;
         if row.record.key == secret_key {
             secret = Some(row.record.value());
+            row.bytes = additions.edit(&row.record)?.unwrap_or(row.bytes);
         }
         founding.row(&row.record.key, row.bytes).with_context(unchanged)?;
     }
@@ -195,6 +258,9 @@ fn make(
     // The state has its own checksum, so the cluster can be restored even if the layers are damaged or do not fit.
     if let Some(Err(error)) = reader.layers().map(|source| archive::read(source, Some(&dir.0))) {
         eprintln!("warning: not all image layers were restored: {error}");
+    }
+    if let Some((_, add_layers)) = &additions.bucket {
+        add_layers();
     }
     let layers = archive::stored_in(&dir.0)?;
     let own = config.member();

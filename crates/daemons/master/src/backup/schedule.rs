@@ -36,7 +36,7 @@ fn key() -> Key {
 }
 
 /// What became of the last tries, as stored.
-pub(crate) fn told(view: &View) -> Option<pb::BackupStatus> {
+pub(super) fn told(view: &View) -> Option<pb::BackupStatus> {
     let stored = view.get(&key())?.value();
     let data = stored.at("data");
     Some(pb::BackupStatus {
@@ -62,9 +62,9 @@ fn series_of(identity: &Identity) -> String {
 /// A file of a series, which its name tells all of: `balsa-20261124T120000Z-r1234-1a2b3c4d.backup`. In the order of
 /// revisions, which rise whatever the clocks say of the masters that wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Taken {
-    revision: u64,
-    at: Timestamp,
+pub(super) struct Taken {
+    pub(super) revision: u64,
+    pub(super) at: Timestamp,
 }
 
 fn file_name(series: &str, taken: Taken) -> String {
@@ -73,7 +73,7 @@ fn file_name(series: &str, taken: Taken) -> String {
 }
 
 /// `None` for a file that is not of the series.
-fn parse(series: &str, name: &str) -> Option<Taken> {
+pub(super) fn parse(series: &str, name: &str) -> Option<Taken> {
     let (time, rest) = name.strip_prefix("balsa-")?.strip_suffix(".backup")?.split_once("-r")?;
     let (revision, of) = rest.split_once('-')?;
     let t = (of == series && time.len() == 16 && time.is_ascii()).then_some(time)?;
@@ -90,7 +90,7 @@ fn parse(series: &str, name: &str) -> Option<Taken> {
 }
 
 /// How long until the next backup is due. A clock that was set back does not put it off further.
-fn wait(newest: Option<Timestamp>, interval: Duration, now: Timestamp) -> Duration {
+pub(super) fn wait(newest: Option<Timestamp>, interval: Duration, now: Timestamp) -> Duration {
     let age = newest.map(|newest| u64::try_from(now.since_ms(newest)).unwrap_or(0));
     age.map_or(Duration::ZERO, |age| interval.saturating_sub(Duration::from_millis(age)))
 }
@@ -126,12 +126,12 @@ fn surplus(series: &str, mut names: Vec<String>, keep: usize) -> Vec<String> {
 }
 
 /// Of the names in the folder, what a writer that was killed has left of a backup of the series.
-fn unfinished(series: &str, mut names: Vec<String>) -> Vec<String> {
+pub(super) fn unfinished(series: &str, mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| name.strip_suffix(PART).is_some_and(|name| parse(series, name).is_some()));
     names
 }
 
-fn names(directory: &Path) -> Result<Vec<String>> {
+pub(super) fn names(directory: &Path) -> Result<Vec<String>> {
     let entries = std::fs::read_dir(directory).with_context(|| format!("reading {}", directory.display()))?;
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
@@ -158,7 +158,7 @@ fn tidy(config: &Backup, series: &str) -> Result<()> {
 }
 
 /// Writes one, under its name only once it is whole and verified, as long as more than `spared` bytes are free.
-fn write(config: &Backup, spared: u64, series: &str, contents: Contents) -> Result<PathBuf> {
+pub(super) fn write(config: &Backup, spared: u64, series: &str, contents: Contents) -> Result<PathBuf> {
     let taken = Taken { revision: contents.view.revision().0, at: Timestamp(contents.manifest.taken_at_ms) };
     let path = config.directory.join(file_name(series, taken));
     let part = beside(&path);
