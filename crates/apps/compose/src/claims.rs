@@ -5,6 +5,7 @@ use super::{Model, files};
 use inventory::Inventory;
 use inventory::target::DIGEST;
 use objects::views::{Deployment, PersistentVolumeClaim};
+use objects::volumes::backup;
 use objects::{Value, ValueExt, json};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -15,6 +16,10 @@ use std::path::{Component, Path};
 const ORIGINS: &str = "import.balsa.dev/origins";
 /// On a claim: the name of its volume in Docker, which stays when the key in the file changes.
 const DOCKER_VOLUME: &str = "import.balsa.dev/docker-volume";
+/// In the definition of a volume: a schedule for its backups, or `false`.
+const BACKUP_KEY: &str = "x-balsa-backup";
+/// On a claim: the file has set its backup schedule, so removing the key restores the default.
+pub const SCHEDULED_BY_FILE: &str = "import.balsa.dev/backup-schedule";
 const CLAIM_SIZE: &str = "1Gi";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -85,6 +90,16 @@ impl Origin {
             }
             _ => None,
         }
+    }
+}
+
+/// `None` for the default. The API rejects a value that is no schedule.
+fn backup_schedule(model: &Model, volume: &str) -> Option<String> {
+    let value = model.volume_definition(volume).get(BACKUP_KEY).filter(|value| !value.is_null())?;
+    match value.as_str().map_or_else(|| value.to_string(), String::from).as_str() {
+        "true" => None,
+        "false" => Some(backup::NEVER.into()),
+        schedule => Some(schedule.into()),
     }
 }
 
@@ -247,6 +262,10 @@ impl Claims {
                 .metadata()
                 .annotations()
                 .insert(DOCKER_VOLUME, model.docker_volume(key));
+            if let Some(schedule) = backup_schedule(model, key) {
+                PersistentVolumeClaim::edit(&mut claim).metadata().annotations().insert(backup::SCHEDULE, schedule);
+                PersistentVolumeClaim::edit(&mut claim).metadata().annotations().insert(SCHEDULED_BY_FILE, "true");
+            }
         }
         claim
     }

@@ -22,7 +22,7 @@ mod service;
 mod tests;
 mod words;
 
-pub use claims::is_volume_of;
+pub use claims::{SCHEDULED_BY_FILE, is_volume_of};
 pub use fields::label;
 pub use load::variables::Variables;
 pub use load::{Located, Model, Source, is_project, read_env_file};
@@ -92,12 +92,16 @@ struct Project<'a> {
 
 impl Model {
     fn docker_volume(&self, key: &str) -> String {
-        let definition = self.document.at("volumes").get(key).unwrap_or(&Value::Null);
+        let definition = self.volume_definition(key);
         match definition.at("name").as_str().or(definition.at("external.name").as_str()) {
             Some(name) => name.into(),
             None if is_true(definition.at("external")) => key.into(),
             None => format!("{}_{key}", self.name),
         }
+    }
+
+    fn volume_definition(&self, key: &str) -> &Value {
+        self.document.at("volumes").get(key).unwrap_or(&Value::Null)
     }
 
     /// The enabled services, or the named ones with all that they depend on. Naming a service enables its profile.

@@ -155,7 +155,11 @@ pub(crate) fn body(wanted: &Value, live: Option<&Value>) -> Value {
         None => wanted.clone(),
         // The size of a claim is its user's.
         Some(live) if kind(live) == CLAIM => {
-            three_way("", &Value::Null, &json!({"metadata": Object::of(&wanted).metadata()}), live)
+            let mut base = Value::Null;
+            if live.annotation(compose::SCHEDULED_BY_FILE).is_some() {
+                base = json!({"metadata": {"annotations": {compose::SCHEDULED_BY_FILE: "", objects::volumes::backup::SCHEDULE: ""}}});
+            }
+            three_way("", &base, &json!({"metadata": Object::of(&wanted).metadata()}), live)
         }
         Some(live) => {
             let base = applied(live);
@@ -244,6 +248,17 @@ mod tests {
             let expected = json!([{"name": "c", "image": "b", "env": [{"name": "KEY", "value": "secret"}]}]);
             assert_eq!(next["spec"]["template"]["spec"]["containers"], expected);
         }
+    }
+
+    #[test]
+    fn a_backup_schedule_is_removed_only_if_the_file_had_set_it() {
+        use objects::volumes::backup::SCHEDULE;
+        let claim = |annotations: Value| json!({"apiVersion": "v1", "kind": CLAIM, "metadata": {"name": "data", "annotations": annotations}});
+        let wanted = claim(json!({"other": "x"}));
+        let of_file = body(&claim(json!({"other": "x", SCHEDULE: "never", compose::SCHEDULED_BY_FILE: "true"})), None);
+        assert!(changes(&wanted, &of_file).is_some());
+        assert_eq!(body(&wanted, Some(&of_file)).annotation(SCHEDULE), None);
+        assert_eq!(body(&wanted, Some(&claim(json!({SCHEDULE: "never"})))).annotation(SCHEDULE), Some("never"));
     }
 
     #[test]

@@ -94,13 +94,14 @@ enum Command {
         #[arg(long)]
         config: PathBuf,
     },
-    /// Save, inspect and restore backups of the entire cluster state.
+    /// Set up, list, verify, save and restore the backups of the cluster.
     #[command(after_help = "Examples:\n  \
+        balsa backup setup https://s3.eu-central-1.amazonaws.com/acme-backups/balsa\n  \
+        balsa backup list\n  \
         balsa backup save cluster.backup\n  \
-        balsa backup inspect cluster.backup\n  \
         balsa backup restore cluster.backup --config master-1.yaml")]
     #[command(subcommand)]
-    Backup(backup::Verb),
+    Backup(volumes_and_nodes::BackupVerb),
     /// Print a kubeconfig with a new certificate that is valid for 90 days.
     ///
     /// Requires an administrator's kubeconfig or, on a master's host, that master's configuration file (--config).
@@ -151,8 +152,10 @@ enum Command {
     /// Start the workloads that `balsa import --stopped` created.
     #[command(after_help = "Examples:\n  balsa start -n shop\n  balsa start --all-namespaces")]
     Start(import::start::Args),
-    /// Copy the contents of a volume, or move it to another node.
-    #[command(after_help = "Examples:\n  balsa volume copy ./data claim:shop/data\n  balsa volume move shop/data")]
+    /// List, back up, restore, copy or move volumes.
+    #[command(
+        after_help = "Examples:\n  balsa volume list -A\n  balsa volume restore shop/data\n  balsa volume copy ./data claim:shop/data\n  balsa volume move shop/data"
+    )]
     #[command(subcommand)]
     Volume(volumes_and_nodes::VolumeVerb),
     /// Retire a host, with its volumes.
@@ -363,7 +366,7 @@ fn run() -> u8 {
         Command::Worker { config } => member::worker::run(&config),
         Command::Kubeconfig(args) => credentials::run(&args),
         Command::Hollow(args) => hollow::run(args),
-        Command::Backup(verb) => backup::run(verb),
+        Command::Backup(verb) => volumes_and_nodes::run_backup(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
         Command::Deploy(args) => deploy::run(&args),

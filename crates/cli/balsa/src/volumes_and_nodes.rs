@@ -1,10 +1,37 @@
-//! Connects `balsa volume` and `balsa node` to the crates that implement them.
+//! Connects `balsa backup`, `balsa volume` and `balsa node` to the crates that implement them.
 
 use anyhow::Result;
 use client::Access;
+use volume_commands::{backup, bucket, list, moves, restore};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum BackupVerb {
+    #[command(flatten)]
+    Bucket(bucket::Verb),
+    #[command(flatten)]
+    File(master::backup::Verb),
+}
 
 #[derive(clap::Subcommand)]
 pub(crate) enum VolumeVerb {
+    /// List the claims, with their nodes, their sizes on disk and their last backups.
+    #[command(after_help = "Examples:\n  balsa volume list -A")]
+    List(list::ListArgs),
+    /// List the backups of a claim, or of a namespace.
+    #[command(after_help = "Examples:\n  balsa volume backups shop/data\n  balsa volume backups -n shop")]
+    Backups(list::BackupsArgs),
+    /// Back up claims now.
+    #[command(after_help = "Examples:\n  balsa volume backup shop/data")]
+    Backup(backup::Args),
+    /// Restore a claim from a backup, in place or into a new claim.
+    ///
+    /// In place, the pods run until the backup is downloaded, and then restart on it. The replaced data stays for a day.
+    #[command(after_help = "Examples:\n  \
+        balsa volume restore shop/data\n  \
+        balsa volume restore shop/data --time 36h --into data-copy\n  \
+        balsa volume restore shop/data --undo\n  \
+        balsa volume restore --lost")]
+    Restore(restore::Args),
     #[command(flatten)]
     Copy(volume_copy::Verb),
     /// Move the volume of a claim to another node.
@@ -16,13 +43,25 @@ pub(crate) enum VolumeVerb {
         balsa volume move shop/data\n  \
         balsa volume move data -n shop --to host-4 --rate 50Mi\n  \
         balsa volume move shop/data --cancel")]
-    Move(retire::volume::Args),
+    Move(moves::Args),
+}
+
+pub(crate) fn run_backup(verb: BackupVerb) -> Result<()> {
+    match verb {
+        BackupVerb::Bucket(verb) => bucket::run(&verb),
+        BackupVerb::File(verb) => master::backup::run(verb),
+    }
 }
 
 pub(crate) fn run_volume(verb: VolumeVerb) -> Result<()> {
     match verb {
         VolumeVerb::Copy(verb) => volume_copy::run(verb),
-        VolumeVerb::Move(args) => retire::volume::run(&args),
+        VolumeVerb::List(args) => list::run_list(&args),
+        VolumeVerb::Backups(args) => list::run_backups(&args),
+        VolumeVerb::Backup(args) => backup::run(&args),
+        VolumeVerb::Restore(args) if args.lost => retire::all_lost(&args.place.api()?, args.selection.yes, &Cluster),
+        VolumeVerb::Restore(args) => restore::run(&args),
+        VolumeVerb::Move(args) => moves::run(&args),
     }
 }
 

@@ -190,8 +190,14 @@ fn claim(claim: PersistentVolumeClaim) -> Summary {
     match claim.status().phase().as_str() {
         "Bound" if !backup.error.is_empty() => Summary::of(Tone::Bad, "Backup failed", &backup.error),
         "Bound" if !backup.check_error.is_empty() => Summary::of(Tone::Bad, "Backup check failed", &backup.check_error),
+        "Bound" if let Some(last) = backup.verification.as_ref().filter(|last| !last.error.is_empty()) => {
+            Summary::of(Tone::Bad, "Backup check failed", &last.error)
+        }
         "Bound" => Summary::of(Tone::Good, "Bound", ""),
-        "Lost" => Summary::of(Tone::Bad, "Lost", "its volume no longer exists"),
+        "Lost" => {
+            let cause = claim.status().conditions().first().map(|condition| condition.message());
+            Summary::of(Tone::Bad, "Lost", cause.unwrap_or("its volume no longer exists"))
+        }
         _ => Summary::waiting("Unbound", ""),
     }
 }

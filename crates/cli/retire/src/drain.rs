@@ -1,6 +1,5 @@
 //! Evicts the pods of a node. Each workload loses one pod at a time, also without a disruption budget.
 
-use crate::api::{Api, Name};
 use anyhow::Result;
 use cli_support::eprintln;
 use cli_support::text::printable;
@@ -8,6 +7,7 @@ use objects::views::{Object, Pod};
 use objects::{Timestamp, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use volume_commands::api::{Api, Name};
 
 /// A replacement that is not ready by then no longer delays the next eviction.
 const START_MAX_MS: i64 = 120_000;

@@ -1,19 +1,19 @@
 //! What a host has in the cluster: a node with its pods and volumes, a master, or both.
 
-use crate::api::{Api, Name, node_path};
 use anyhow::{Result, bail};
 use cli_support::connection;
 use cli_support::discovery::Resource;
 use client::Access;
+use objects::Value;
 use objects::kinds::node::internal_addresses;
 use objects::needs::NodeTerm;
 use objects::storage::{SELECTED_NODE, is_node_local};
 use objects::views::{Node, Object, PersistentVolume, ReclaimPolicy, VolumePhase, VolumeSnapshotContent};
 use objects::volumes::{JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, is_built_in};
-use objects::{Timestamp, Value};
 use protos::cluster as pb;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use volume_commands::api::{Api, Name, node_path};
 use volume_moves::{Move, Phase};
 
 #[derive(Default)]
@@ -25,12 +25,13 @@ pub(crate) struct Host {
     pub(crate) status: pb::StatusResponse,
     /// Those that are ready and not cordoned.
     pub(crate) other_nodes: Vec<Value>,
+    pub(crate) ready_nodes: BTreeSet<String>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) pods: Vec<Value>,
     pub(crate) budgets: Vec<Value>,
     pub(crate) snapshots: Vec<Name>,
     /// By claim, what its last move has left on another node.
-    pub(crate) old_copies: BTreeMap<Name, String>,
+    pub(crate) old_copies: BTreeMap<Name, Move>,
     /// The bytes that are used in the file system of each mounted claim.
     pub(crate) usage: BTreeMap<Name, u64>,
 }
@@ -122,18 +123,19 @@ pub(crate) fn volumes(api: &Api, name: &str) -> Result<Vec<Volume>> {
     Ok(found)
 }
 
-fn old_copies(volumes: &[Value], node: &str) -> Result<BTreeMap<Name, String>> {
-    let mut copies = BTreeMap::new();
+/// What a restore has replaced is no candidate, and neither is anything older.
+fn old_copies(volumes: &[Value], node: &str) -> Result<BTreeMap<Name, Move>> {
+    let mut kept = Vec::new();
     for volume in volumes {
-        let Some(moving) = move_of(volume)? else { continue };
-        if moving.phase != Phase::Kept || moving.to != node {
-            continue;
-        }
-        let (claim, name) = (PersistentVolume::of(volume).spec().claim_ref(), Object::of(volume).name());
-        let text = format!("the old copy {name} of {} on node {}", Timestamp(moving.since_ms).rfc3339(), moving.from);
-        copies.insert(Name { namespace: claim.namespace().into(), name: claim.name().into() }, text);
+        let claim = PersistentVolume::of(volume).spec().claim_ref();
+        let name = Name { namespace: claim.namespace().into(), name: claim.name().into() };
+        kept.extend(move_of(volume)?.filter(|moving| moving.phase == Phase::Kept).map(|moving| (name, moving)));
     }
-    Ok(copies)
+    kept.sort_by_key(|(_, moving)| moving.started_ms);
+    let mut newest = BTreeMap::new();
+    newest.extend(kept);
+    newest.retain(|_, moving| moving.to == node && moving.from != node && !moving.request.is_restore());
+    Ok(newest)
 }
 
 fn snapshots(api: &Api, node: &str) -> Result<Vec<Name>> {
@@ -186,6 +188,11 @@ impl Host {
             node: node.cloned(),
             master: master.cloned(),
             other_nodes: nodes.iter().filter(|node| is_usable(node)).cloned().collect(),
+            ready_nodes: nodes
+                .iter()
+                .filter(|node| is_ready(node))
+                .map(|node| Object::of(node).name().into())
+                .collect(),
             old_copies: old_copies(&api.list(&inventory::resource("PersistentVolume"))?, name)?,
             volumes: volumes(api, name)?,
             pods: api.pods_on(name)?,

@@ -1,22 +1,24 @@
-//! `balsa volume move` and `balsa node retire`.
+//! `balsa node retire`, and `balsa volume restore --lost`, which retires every lost host.
 //!
 //! Both only write requests and read their results. Neither keeps a state of its own, so each can be repeated.
 
-mod api;
+mod copies;
 mod drain;
 mod host;
 mod plan;
 mod steps;
-pub mod volume;
+mod total_loss;
+
+pub use total_loss::run as all_lost;
 
 use anyhow::{Result, bail};
-use api::Api;
 use cli_support::connection::Where;
 use cli_support::{eprintln, println};
 use client::Access;
 use host::Host;
 use plan::Plan;
 use std::io::IsTerminal;
+use volume_commands::api::Api;
 
 #[derive(clap::Subcommand)]
 pub enum Verb {
@@ -36,7 +38,7 @@ pub enum Verb {
 pub struct Args {
     /// Name of the host's node, or of its master.
     name: String,
-    /// The host will not return. Restore its volumes from their latest backups, and lose all later writes.
+    /// The host will not return. Restore its volumes from their newest copies, and lose all later writes.
     #[arg(long)]
     lost: bool,
     /// Print the plan, and change nothing. Exits with 1 if something blocks it.
@@ -48,14 +50,20 @@ pub struct Args {
     /// Continue although the plan lists losses, such as pods without a controller, or snapshots.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    at: Where,
+}
+
+#[derive(clap::Args, Default)]
+struct Options {
     /// Continue even if the master may have the last copy of an image layer.
     #[arg(long)]
     discard_layers: bool,
     /// Bytes per second for each volume, such as 50Mi. Defaults to the claim's own limit, or 100Mi.
     #[arg(long, conflicts_with = "lost")]
     rate: Option<String>,
-    #[command(flatten)]
-    at: Where,
 }
 
 /// The changes that other commands of the binary also make.
@@ -80,6 +88,13 @@ fn confirm(name: &str) -> Result<()> {
     Ok(())
 }
 
+fn print_plan(api: &Api, host: &Host, is_lost: bool) -> Result<Plan> {
+    let copies = if is_lost { copies::of_host(api, host)? } else { Default::default() };
+    let plan = Plan::of(host, is_lost, copies, cli_support::now(), |claim| api.plan_move(claim, "", is_lost))?;
+    plan.lines(host).iter().for_each(|line| println!("{}", cli_support::text::printable(line)));
+    Ok(plan)
+}
+
 pub fn run(Verb::Retire(args): Verb, membership: &dyn Membership) -> Result<()> {
     let name = args.name.as_str();
     if !objects::validate::is_dns_subdomain(name) {
@@ -96,8 +111,7 @@ pub fn run(Verb::Retire(args): Verb, membership: &dyn Membership) -> Result<()> 
         println!("{name} is already retired.");
         return Ok(());
     }
-    let plan = Plan::of(&host, args.lost, cli_support::now(), |claim| api.plan_move(claim, "", args.lost))?;
-    plan.lines(&host).iter().for_each(|line| println!("{}", cli_support::text::printable(line)));
+    let plan = print_plan(&api, &host, args.lost)?;
     if !plan.blockers.is_empty() {
         bail!("{name} cannot be retired until the blockers are resolved; nothing was changed");
     }
@@ -107,7 +121,7 @@ pub fn run(Verb::Retire(args): Verb, membership: &dyn Membership) -> Result<()> 
     if args.dry_run {
         return Ok(());
     }
-    let steps = steps::Steps { api: &api, membership, args: &args, host: &host };
+    let steps = steps::Steps { api: &api, membership, args: &args.options, host: &host };
     if !args.lost {
         return steps.retire();
     }

@@ -1,6 +1,6 @@
 //! The plan of a retirement: what happens to each part of the host, what would be lost, and what blocks it. Pure.
 
-use crate::api::Name;
+use crate::copies::{Copies, Copy};
 use crate::drain::must_leave;
 use crate::host::{Host, Role, is_ready, labels};
 use anyhow::Result;
@@ -8,19 +8,19 @@ use cli_support::progress::size;
 use inventory::pods;
 use objects::selector::Selector;
 use objects::views::{Object, PersistentVolume, Pod, PodDisruptionBudget};
-use objects::volumes::{SIZED_DRIVER, backup};
+use objects::volumes::SIZED_DRIVER;
 use objects::{Timestamp, Value};
 use protos::observe::MovePlan;
 use std::collections::BTreeSet;
+use volume_commands::api::Name;
 use volume_moves::{Request, Stage};
 
 #[derive(Default)]
 pub(crate) struct Plan {
     is_lost: bool,
     volumes: Vec<String>,
-    /// With `--lost`: the claims that have a backup, and the others.
-    pub(crate) restorable: Vec<Name>,
-    pub(crate) without_backup: Vec<Name>,
+    /// With `--lost`: where the data of each claim comes from.
+    pub(crate) copies: Copies,
     /// Their move to the lost node had not ended, so their source is still complete.
     pub(crate) returning: Vec<Name>,
     notes: BTreeSet<String>,
@@ -54,10 +54,11 @@ impl Plan {
     pub(crate) fn of(
         host: &Host,
         is_lost: bool,
+        copies: Copies,
         now: Timestamp,
         predict: impl Fn(&Name) -> Result<MovePlan>,
     ) -> Result<Plan> {
-        let mut plan = Plan { is_lost, ..Plan::default() };
+        let mut plan = Plan { is_lost, copies, ..Plan::default() };
         plan.check_master(host);
         plan.check_node(host);
         for (claim, volume) in host.claims() {
@@ -68,8 +69,6 @@ impl Plan {
             let used = used.map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
             let start = format!("{name} ({}{used})", capacity(volume));
             if is_lost {
-                let old_copy = host.old_copies.get(&name);
-                plan.notes.extend(old_copy.map(|copy| format!("{name} also has {copy}, which is not restored")));
                 plan.add_restore(claim, start, now, &predict)?
             } else {
                 plan.add_move(&name, start, predict(&name)?)
@@ -114,29 +113,36 @@ impl Plan {
         predict: impl Fn(&Name) -> Result<MovePlan>,
     ) -> Result<()> {
         let name = Name::of(claim);
-        let status = backup::Status::of(claim).map_err(|why| anyhow::anyhow!("claim {name}: {why}"))?;
         if let Some(moving) =
             volume_moves::Status::of(Object::of(claim)).filter(|moving| moving.phase == Stage::Switching)
-            && !matches!(Request::of(Object::of(claim)), Some(Request::Restore(_)))
+            && !Request::of(Object::of(claim)).is_some_and(|request| request.is_restore())
         {
             self.volumes.push(format!("{start} returns to {}, because its move had not ended", moving.from));
+            self.copies.remove(&name);
             self.returning.push(name);
             return Ok(());
         }
-        if status.id.is_empty() || Object::of(claim).annotation(backup::SECRET).is_none() {
-            self.volumes.push(format!("{start}: backup: none; ITS DATA ON THIS HOST IS LOST"));
-            self.without_backup.push(name);
-            return Ok(());
-        }
-        let (age, predicted) = (objects::time::human(now.since_ms(Timestamp(status.succeeded_ms))), predict(&name)?);
-        let start = format!("{start}: backup: {age} old ({})", status.id);
-        if predicted.blockers.is_empty() {
-            self.volumes.push(format!("{start}; is restored on {}", predicted.to));
-            self.restorable.push(name);
-        } else {
-            // The host is lost anyway, and the other claims must not wait for this one.
-            self.volumes.push(format!("{start}; cannot be restored now: {}", predicted.blockers.join(". ")));
-        }
+        let age = |time_ms| objects::time::human(now.since_ms(Timestamp(time_ms)));
+        let copy = self.copies.entry(name.clone()).or_insert(Copy::None);
+        let outcome = match copy.clone() {
+            Copy::None => ": backup: none; ITS DATA ON THIS HOST IS LOST".into(),
+            Copy::Undecided(why) => format!(" cannot be restored now: {why}"),
+            Copy::Found { node } => format!(" continues on {node}, which has its data"),
+            Copy::Old { node, time_ms } => format!(" returns to its old copy on {node}, which is {} old", age(time_ms)),
+            Copy::Backup(choice) => {
+                let predicted = predict(&name)?;
+                let age = choice.time_ms.map(|time_ms| format!("{} old ", age(time_ms))).unwrap_or_default();
+                let backup = format!(": backup: {age}({})", choice.description);
+                if predicted.blockers.is_empty() {
+                    format!("{backup}; is restored on {}", predicted.to)
+                } else {
+                    // The host is lost anyway, and the other claims must not wait for this one.
+                    *copy = Copy::Undecided(predicted.blockers.join(". "));
+                    format!("{backup}; cannot be restored now: {}", predicted.blockers.join(". "))
+                }
+            }
+        };
+        self.volumes.push(format!("{start}{outcome}"));
         Ok(())
     }
 
@@ -254,8 +260,13 @@ mod tests {
     }
 
     fn printed(host: &Host, is_lost: bool) -> String {
+        with_copies(host, is_lost, [])
+    }
+
+    fn with_copies<const N: usize>(host: &Host, is_lost: bool, copies: [(&str, Copy); N]) -> String {
+        let copies = copies.map(|(name, copy)| (Name { namespace: "n".into(), name: name.into() }, copy)).into();
         let predict = |_: &Name| Ok(MovePlan { to: "b".into(), ..MovePlan::default() });
-        Plan::of(host, is_lost, Timestamp(3 * 3_600_000), predict).unwrap().lines(host).join("\n")
+        Plan::of(host, is_lost, copies, Timestamp(3 * 3_600_000), predict).unwrap().lines(host).join("\n")
     }
 
     #[test]
@@ -280,11 +291,13 @@ mod tests {
             object: json!({"spec": {"capacity": {"storage": "1Gi"}}}),
             role: Role::Claimed(json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}})),
         };
-        let status = json!({"id": "0123abcd", "succeededMs": 3_600_000}).to_string();
-        let volumes =
-            vec![claimed("db", json!({backup::SECRET: "s", backup::STATUS: status})), claimed("cache", json!({}))];
-        let host = Host { volumes, ..host(&[], false) };
-        let text = printed(&host, true);
+        let host = Host { volumes: vec![claimed("db", json!({})), claimed("cache", json!({}))], ..host(&[], false) };
+        let backup = volume_commands::choice::Choice::without_record(
+            volume_moves::Origin::Latest,
+            "0123abcd".into(),
+            Some(3_600_000),
+        );
+        let text = with_copies(&host, true, [("db", Copy::Backup(backup))]);
         assert!(text.contains("n/db (1Gi): backup: 120m old (0123abcd); is restored on b"), "{text}");
         assert!(text.contains("n/cache (1Gi): backup: none") && text.contains("Keep the host switched off"), "{text}");
         assert!(printed(&host, false).contains("BLOCKER  node a is not ready"));
@@ -297,14 +310,14 @@ mod tests {
             let claim = json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}});
             Volume { object: json!({}), role: Role::Claimed(claim) }
         };
-        let old_copies = [(Name { namespace: "n".into(), name: "moved".into() }, "the old copy x".into())].into();
         let volumes = vec![claimed("moving", "Switching"), claimed("moved", "Completed")];
-        let text = printed(&Host { volumes, old_copies, ..host(&[], false) }, true);
+        let old = Copy::Old { node: "c".into(), time_ms: 0 };
+        let text = with_copies(&Host { volumes, ..host(&[], false) }, true, [("moved", old)]);
         assert!(
-            text.contains("n/moving () returns to b") && text.contains("n/moved also has the old copy x"),
+            text.contains("n/moving () returns to b") && text.contains("n/moved () returns to its old copy on c"),
             "{text}"
         );
-        assert_eq!(text.matches("backup: none").count(), 1, "{text}");
+        assert_eq!(text.matches("backup: none").count(), 0, "{text}");
     }
 
     #[test]

@@ -1,15 +1,19 @@
 //! The steps of a retirement, in their order. Each does nothing if it has been done.
 
-use crate::api::{Api, Name, POLL_EVERY, node_path};
+use crate::copies::{self, Copy};
 use crate::host::{self, Host, Role};
 use crate::plan::Plan;
-use crate::{Args, Membership, drain, volume};
+use crate::{Membership, Options, drain};
 use anyhow::{Result, bail, ensure};
 use cli_support::{connection, eprintln, println};
 use objects::json;
 use objects::views::{Object, VolumeAttachment};
+use objects::volumes::moves::MISSING;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use volume_moves::Request;
+use volume_commands::api::{Api, Name, POLL_EVERY, node_path};
+use volume_commands::{choice, moves as volume};
+use volume_moves::{Origin, Request};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// A pod that tolerates the cordon can get a new volume during the drain.
@@ -23,12 +27,12 @@ const START_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Steps<'a> {
     pub(crate) api: &'a Api,
     pub(crate) membership: &'a dyn Membership,
-    pub(crate) args: &'a Args,
+    pub(crate) args: &'a Options,
     pub(crate) host: &'a Host,
 }
 
 /// Returns whether the condition came to hold.
-fn wait(timeout: Duration, mut holds: impl FnMut() -> Result<bool>) -> Result<bool> {
+pub(crate) fn wait(timeout: Duration, mut holds: impl FnMut() -> Result<bool>) -> Result<bool> {
     let started = Instant::now();
     while !holds()? {
         if started.elapsed() > timeout {
@@ -162,6 +166,57 @@ impl Steps<'_> {
         Ok(())
     }
 
+    /// Such a claim becomes `Lost`, or follows its data to the node that has reported it.
+    fn mark_missing(&self, plan: &Plan) -> Result<()> {
+        for (claim, volume) in self.host.claims() {
+            let is_missing =
+                matches!(plan.copies.get(&Name::of(claim)), Some(Copy::None | Copy::Found { .. } | Copy::Undecided(_)));
+            if is_missing && self.host.status.feature_level >= copies::LEVEL {
+                let path = inventory::resource("PersistentVolume").path("", Object::of(volume).name());
+                self.api.merge(&path, &json!({"metadata": {"annotations": {MISSING: "true"}}}))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the restores of the claims for which `origin` has one. Returns the claims that hold a request.
+    fn request_restores(&self, plan: &Plan, origin: impl Fn(&Copy) -> Option<Origin>) -> Result<Vec<(Name, Request)>> {
+        let claims =
+            Vec::from_iter(plan.copies.iter().filter_map(|(claim, copy)| Some((claim.clone(), origin(copy)?))));
+        let mut pods = Vec::new();
+        for namespace in BTreeSet::from_iter(claims.iter().map(|(claim, _)| &claim.namespace)) {
+            pods.extend(self.api.pods_in(namespace)?);
+        }
+        let mut requested = Vec::new();
+        for group in copies::groups(&claims, &pods) {
+            let Some((first, _)) = group.first() else { continue };
+            // An interrupted run of this command has requested it.
+            if let Some(running) = volume::running_restore(self.api, first)? {
+                requested.push(running);
+                continue;
+            }
+            // Workers of the previous version can serve this request, too.
+            let request = if group.iter().all(|(_, origin)| *origin == Origin::Latest) {
+                Request::Restore(self.host.name.clone())
+            } else {
+                choice::request(group.iter().map(|(claim, origin)| (claim, origin)))
+            };
+            match volume::request(self.api, first, Some(&request), None) {
+                Ok(()) => requested.push((first.clone(), request)),
+                Err(error) => eprintln!("warning: {error:#}"),
+            }
+        }
+        Ok(requested)
+    }
+
+    fn finish_restores(&self, requested: &[(Name, Request)]) {
+        for (claim, request) in requested {
+            if let Err(error) = volume::finish(self.api, claim, request) {
+                eprintln!("warning: {error:#}");
+            }
+        }
+    }
+
     /// The master goes first, because its removal can be rejected. The worker is revoked before any restore starts.
     pub(crate) fn retire_lost(&self, plan: &Plan) -> Result<()> {
         let (api, name) = (self.api, self.host.name.as_str());
@@ -172,34 +227,37 @@ impl Steps<'_> {
         }
         self.revoke_worker()?;
         api.merge(&node_path(name), &json!({"metadata": {"annotations": {volume_moves::LOST: "true"}}}))?;
-        let (request, mut requested) = (Request::Restore(name.into()), Vec::new());
-        for claim in &plan.restorable {
-            match volume::request(api, claim, Some(&request), None) {
-                Ok(()) => requested.push(claim),
-                Err(error) => eprintln!("warning: {error:#}"),
-            }
-        }
+        self.mark_missing(plan)?;
+        // The other claims of their pods then follow the old copies.
+        let old_copies =
+            self.request_restores(plan, |copy| matches!(copy, Copy::Old { .. }).then_some(Origin::OldCopy))?;
+        self.finish_restores(&old_copies);
+        let requested = self.request_restores(plan, |copy| match copy {
+            Copy::Backup(choice) => Some(choice.origin.clone()),
+            _ => None,
+        })?;
         // The nodes are chosen for the pods, which are deleted with the Node.
         let is_waiting = |volume: &host::Volume| {
             let Role::Claimed(claim) = &volume.role else { return false };
             let is_moving = objects::volumes::moves::is_moving(Object::of(&volume.object));
-            plan.returning.contains(&Name::of(claim)) || (Request::of(Object::of(claim)).is_some() && !is_moving)
+            let follows_data = matches!(plan.copies.get(&Name::of(claim)), Some(Copy::Found { .. }));
+            follows_data
+                || plan.returning.contains(&Name::of(claim))
+                || (Request::of(Object::of(claim)).is_some() && !is_moving)
         };
         wait(START_MAX, || Ok(!host::volumes(api, name)?.iter().any(is_waiting)))?;
         api.delete(&node_path(name))?;
-        for claim in requested {
-            if let Err(error) = volume::finish(api, claim, &request) {
-                eprintln!("warning: {error:#}");
-            }
-        }
+        self.finish_restores(&requested);
         let left = Vec::from_iter(host::claims(&host::volumes(api, name)?).map(|(claim, _)| Name::of(claim)));
-        for claim in left.iter().filter(|claim| plan.without_backup.contains(claim)) {
-            let first = self.host.old_copies.get(claim).map(|copy| format!(" That also deletes {copy}."));
-            let advice = "To start with an empty volume, delete the claim and its pods.";
-            println!("{claim} has no backup. {advice}{}", first.unwrap_or_default());
+        let has_none = |claim: &&Name| plan.copies.get(claim) == Some(&Copy::None);
+        for claim in left.iter().filter(has_none) {
+            println!("{claim} has no backup. To start with an empty volume, delete the claim and its pods.");
         }
-        if let Some(claim) = left.iter().find(|claim| !plan.without_backup.contains(claim)) {
-            bail!("{claim} is still bound to {name}; remove the cause, and run this command again");
+        if let Some(claim) = left.iter().find(|claim| !has_none(claim)) {
+            bail!(
+                "{claim} is still bound to {name}; remove the cause, and run this command again, or choose a backup \
+                 with `balsa volume restore {claim} --backup ID`"
+            );
         }
         self.conclude();
         Ok(())

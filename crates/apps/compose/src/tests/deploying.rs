@@ -237,3 +237,15 @@ fn a_variable_of_the_cluster_takes_precedence_only_over_the_default_file() {
     assert_eq!([&model.service("a")["image"], &model.service("b")["image"]], ["o f d ", "b"]);
     assert_eq!((model.used_variables().len(), model.unset_variables().len()), (3, 1));
 }
+
+#[test]
+fn a_volume_sets_the_schedule_of_its_backups() {
+    for (value, expected) in [("false", Some("never")), ("'0 * * * *'", Some("0 * * * *")), ("true", None)] {
+        let services = "services: {db: {image: i, volumes: ['data:/data']}}";
+        let file = format!("{services}\nvolumes: {{data: {{x-balsa-backup: {value}}}}}");
+        let (_, release) =
+            deployed_to(&Inventory::default(), model(&[("compose.yaml", &file)]), "", Value::Null).unwrap();
+        let claim = find(&release, "PersistentVolumeClaim", "data");
+        assert_eq!(claim.annotation(objects::volumes::backup::SCHEDULE), expected);
+    }
+}

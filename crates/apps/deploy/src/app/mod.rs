@@ -6,6 +6,7 @@ mod logs;
 mod ps;
 pub(crate) mod releases;
 mod run;
+mod volumes;
 
 use crate::object::{self, Live};
 use crate::origin::Origin;
@@ -52,6 +53,8 @@ pub enum Command {
     /// Drop old releases and revisions, and free the space of their images.
     #[command(after_help = "Examples:\n  balsa app prune\n  balsa app prune --keep 1")]
     Prune(releases::Prune),
+    #[command(flatten)]
+    Volumes(volumes::Command),
 }
 
 /// Selects a project.
@@ -147,19 +150,19 @@ fn workload<'a>(live: Live<'a>, service: &str) -> Result<&'a Value> {
 
 /// Returns the exit code.
 pub fn run(command: &Command) -> Result<i32> {
-    crate::block_on(async {
-        match command {
-            Command::Exec(args) => return containers::exec(args).await,
-            Command::Run(args) => return run::run(args).await,
-            Command::Ps(args) => ps::run(args).await?,
-            Command::Logs(args) => logs::run(args).await?,
-            Command::Restart(args) => containers::restart(args).await?,
-            Command::History(args) => releases::history(args).await?,
-            Command::Rollback(args) => releases::rollback(args).await?,
-            Command::Env(args) => env::run(args).await?,
-            Command::Down(args) => releases::down(args).await?,
-            Command::Prune(args) => releases::prune(args).await?,
-        }
-        Ok(0)
-    })
+    use crate::block_on;
+    match command {
+        Command::Exec(args) => return block_on(containers::exec(args)),
+        Command::Run(args) => return block_on(run::run(args)),
+        Command::Ps(args) => block_on(ps::run(args))?,
+        Command::Logs(args) => block_on(logs::run(args))?,
+        Command::Restart(args) => block_on(containers::restart(args))?,
+        Command::History(args) => block_on(releases::history(args))?,
+        Command::Rollback(args) => block_on(releases::rollback(args))?,
+        Command::Env(args) => block_on(env::run(args))?,
+        Command::Down(args) => block_on(releases::down(args))?,
+        Command::Prune(args) => block_on(releases::prune(args))?,
+        Command::Volumes(command) => volumes::run(command)?,
+    }
+    Ok(0)
 }

@@ -37,7 +37,7 @@ pub struct Args {
     at: Where,
 }
 
-fn get(api: &Api, claim: &Name) -> Result<Value> {
+pub(crate) fn get(api: &Api, claim: &Name) -> Result<Value> {
     api.get(&claim.claim_path())?.with_context(|| format!("the claim {claim} does not exist"))
 }
 
@@ -46,15 +46,22 @@ fn running(claim: &Value) -> Option<Status> {
 }
 
 /// The claim whose request moves this one at present.
-pub(crate) fn requester(api: &Api, claim: &Name) -> Result<Option<Name>> {
+pub fn requester(api: &Api, claim: &Name) -> Result<Option<Name>> {
     let Some(status) = running(&get(api, claim)?) else { return Ok(None) };
     let requester = Name { namespace: claim.namespace.clone(), name: status.requested_by };
     let has_request = api.get(&requester.claim_path())?.is_some_and(|claim| Request::of(Object::of(&claim)).is_some());
     Ok(if has_request { Some(requester) } else { None })
 }
 
+/// The restore of this claim that runs at present, and the claim that has its request.
+pub fn running_restore(api: &Api, claim: &Name) -> Result<Option<(Name, Request)>> {
+    let Some(requester) = requester(api, claim)? else { return Ok(None) };
+    let request = Request::of(Object::of(&get(api, &requester)?)).filter(Request::is_restore);
+    Ok(request.map(|request| (requester, request)))
+}
+
 /// Replaces the claim's request. With `None`, this cancels it.
-pub(crate) fn request(api: &Api, claim: &Name, request: Option<&Request>, rate: Option<&str>) -> Result<()> {
+pub fn request(api: &Api, claim: &Name, request: Option<&Request>, rate: Option<&str>) -> Result<()> {
     let mut annotations = Value::from_iter(REQUESTS.map(|key| (key, Value::Null)));
     let mut set = |key: &str, value: Value| annotations.as_object_mut().map(|all| all.insert(key.into(), value));
     if let Some((key, node)) = request.map(Request::annotation) {
@@ -83,7 +90,7 @@ fn describe(status: Option<&Status>) -> String {
 }
 
 /// Prints the progress until the claim has neither a request nor a running move. Returns the last status.
-pub(crate) fn follow(api: &Api, claim: &Name) -> Result<Option<Status>> {
+pub fn follow(api: &Api, claim: &Name) -> Result<Option<Status>> {
     let mut printed = String::new();
     loop {
         let object = get(api, claim)?;
@@ -101,8 +108,16 @@ pub(crate) fn follow(api: &Api, claim: &Name) -> Result<Option<Status>> {
 }
 
 /// Waits for a request, and checks where the volume is afterwards.
-pub(crate) fn finish(api: &Api, claim: &Name, request: &Request) -> Result<()> {
+pub fn finish(api: &Api, claim: &Name, request: &Request) -> Result<()> {
     let status = follow(api, claim)?.unwrap_or_default();
+    if let Request::Replace(_) = request {
+        match status.phase {
+            Stage::Completed => println!("Restored {claim} on {}.", status.to),
+            Stage::Failed => bail!("{claim} was not restored, and is unchanged: {}", printable(&status.message)),
+            _ => bail!("{claim} was not restored, because the request was cancelled"),
+        }
+        return Ok(());
+    }
     let node = api.plan_move(claim, "", true)?.from;
     if !request.is_met_on(&node) {
         let why =
@@ -140,7 +155,7 @@ fn cancel(api: &Api, claim: &Name) -> Result<()> {
     Ok(())
 }
 
-fn parse_claim(text: &str, flag: Option<&str>, of_context: Option<&str>) -> Result<Name> {
+pub(crate) fn parse_claim(text: &str, flag: Option<&str>, of_context: Option<&str>) -> Result<Name> {
     let (namespace, name) = match text.strip_prefix("claim:").unwrap_or(text).split_once('/') {
         Some((namespace, _)) if flag.is_some_and(|flag| flag != namespace) => {
             bail!("--namespace differs from the namespace in {text:?}")

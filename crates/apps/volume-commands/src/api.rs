@@ -1,4 +1,4 @@
-//! The requests of both commands. Each is safe to repeat, and is repeated while no master is available.
+//! The requests of these commands, and of `balsa node retire`. Each is safe to repeat, and is repeated while no master is available.
 
 use anyhow::{Context, Result, bail};
 use cli_support::connection;
@@ -10,30 +10,31 @@ use objects::views::{Object, ObjectList};
 use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::{MovePlan, PlanMoveRequest};
+use serde::de::DeserializeOwned;
 use std::time::{Duration, Instant};
 
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// Longer than an election, and than the restart of a single master.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
-pub(crate) const POLL_EVERY: Duration = Duration::from_millis(250);
+pub const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The name of an object in a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
+pub struct Name {
+    pub namespace: String,
+    pub name: String,
 }
 
 impl Name {
-    pub(crate) fn of(object: &Value) -> Name {
+    pub fn of(object: &Value) -> Name {
         Name { namespace: Object::of(object).namespace().into(), name: Object::of(object).name().into() }
     }
 
-    pub(crate) fn path(&self, kind: &str) -> String {
+    pub fn path(&self, kind: &str) -> String {
         inventory::resource(kind).path(&self.namespace, &self.name)
     }
 
-    pub(crate) fn claim_path(&self) -> String {
+    pub fn claim_path(&self) -> String {
         self.path("PersistentVolumeClaim")
     }
 }
@@ -44,20 +45,37 @@ impl std::fmt::Display for Name {
     }
 }
 
-pub(crate) fn node_path(name: &str) -> String {
+pub fn node_path(name: &str) -> String {
     inventory::resource("Node").path("", name)
 }
 
-pub(crate) struct Api {
-    pub(crate) access: Access,
+pub struct Api {
+    pub access: Access,
     rest: Rest,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Api {
-    pub(crate) fn new(access: Access) -> Result<Api> {
+    pub fn new(access: Access) -> Result<Api> {
+        Api::with_timeout(access, REQUEST_MAX)
+    }
+
+    pub(crate) fn with_timeout(access: Access, timeout: Duration) -> Result<Api> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Api { rest: Rest::of(&access, REQUEST_MAX)?, access, runtime })
+        Ok(Api { rest: Rest::of(&access, timeout)?, access, runtime })
+    }
+
+    /// Calls a route below `/backups/v1`. With a body, that is a `POST`.
+    pub(crate) fn backups<T: DeserializeOwned>(&self, route: &str, body: Option<&Value>) -> Result<T> {
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        match self.send(method, &format!("{}{route}", backup_catalog::api::ROOT), body.unwrap_or(&Value::Null))? {
+            (StatusCode::NOT_FOUND, _) => bail!("this command needs masters of version 0.7 or newer"),
+            (_, document) => Ok(serde_json::from_str(&document?.to_string())?),
+        }
+    }
+
+    pub(crate) fn create(&self, path: &str, object: &Value) -> Result<Value> {
+        self.send(Method::POST, path, object)?.1
     }
 
     /// Returns the status, and the document or the message.
@@ -81,43 +99,43 @@ impl Api {
         }
     }
 
-    pub(crate) fn get(&self, path: &str) -> Result<Option<Value>> {
+    pub fn get(&self, path: &str) -> Result<Option<Value>> {
         self.unless_absent(Method::GET, path, &Value::Null)
     }
 
     /// For a page that only adds detail, and that an unreachable node does not serve.
-    pub(crate) fn try_get(&self, path: &str) -> Option<Value> {
+    pub fn try_get(&self, path: &str) -> Option<Value> {
         self.runtime.block_on(self.rest.get(path)).ok().flatten()
     }
 
-    pub(crate) fn merge(&self, path: &str, patch: &Value) -> Result<Option<Value>> {
+    pub fn merge(&self, path: &str, patch: &Value) -> Result<Option<Value>> {
         self.unless_absent(Method::PATCH, path, patch)
     }
 
-    pub(crate) fn delete(&self, path: &str) -> Result<()> {
+    pub fn delete(&self, path: &str) -> Result<()> {
         self.unless_absent(Method::DELETE, path, &Value::Null).map(drop)
     }
 
-    fn items(&self, path: &str) -> Result<Vec<Value>> {
+    pub(crate) fn items(&self, path: &str) -> Result<Vec<Value>> {
         let list = self.get(path).with_context(|| format!("cannot list {path}"))?.unwrap_or_default();
         Ok(ObjectList::of(&list).items().to_vec())
     }
 
     /// In all namespaces. A resource that is not defined has no objects.
-    pub(crate) fn list(&self, resource: &Resource) -> Result<Vec<Value>> {
+    pub fn list(&self, resource: &Resource) -> Result<Vec<Value>> {
         self.items(&resource.path_of_all())
     }
 
-    pub(crate) fn pods_on(&self, node: &str) -> Result<Vec<Value>> {
+    pub fn pods_on(&self, node: &str) -> Result<Vec<Value>> {
         self.items(&format!("/api/v1/pods?fieldSelector={}", escape(&format!("spec.nodeName={node}"))))
     }
 
-    pub(crate) fn pods_in(&self, namespace: &str) -> Result<Vec<Value>> {
+    pub fn pods_in(&self, namespace: &str) -> Result<Vec<Value>> {
         self.items(&inventory::resource("Pod").path(namespace, ""))
     }
 
     /// Returns the reason if a disruption budget or a webhook asks to try again.
-    pub(crate) fn evict(&self, pod: &Value) -> Result<Option<String>> {
+    pub fn evict(&self, pod: &Value) -> Result<Option<String>> {
         let (name, options) = (Name::of(pod), json!({"preconditions": {"uid": Object::of(pod).uid()}}));
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name.name}, "deleteOptions": options});
         match self.send(Method::POST, &format!("{}/eviction", name.path("Pod")), &eviction)? {
@@ -127,7 +145,7 @@ impl Api {
         }
     }
 
-    pub(crate) fn plan_move(&self, claim: &Name, to: &str, lost: bool) -> Result<MovePlan> {
+    pub fn plan_move(&self, claim: &Name, to: &str, lost: bool) -> Result<MovePlan> {
         let request =
             PlanMoveRequest { namespace: claim.namespace.clone(), claim: claim.name.clone(), to: to.into(), lost };
         connection::call_within(&self.access, REQUEST_MAX, async |channel| {
