@@ -15,7 +15,7 @@ use std::time::Instant;
 /// Its example needs hosts with systemd, so `xtask/guide/first_project.rs` runs it.
 const ON_HOSTS: &str = "deploy";
 /// These change the whole cluster, so they run last, one at a time and in this order.
-const ALONE: [&str; 3] = ["https", "grpc", "encrypted-network"];
+const ALONE: [&str; 4] = ["https", "grpc", "encrypted-network", "volume-backups"];
 /// The examples mostly wait for pods.
 const AT_ONCE: usize = 4;
 

@@ -1,6 +1,8 @@
 //! CSI drivers, `sized` volumes and backups, with real containers.
 
 mod backups;
+mod bucket;
+mod consistency;
 mod csi;
 mod driver;
 mod interruptions;
@@ -54,6 +56,30 @@ fn data_is_kept_with_a_faulty_repository() {
     repositories::backups_continue_after_the_last_one_is_damaged(&cluster, &store);
     repositories::the_second_hook_waits_for_that_of_a_killed_worker(&cluster, &store);
     repositories::restores_take_turns_in_a_sandbox_with_read_access(&cluster, &store);
+}
+
+#[test]
+fn data_is_kept_in_one_bucket() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_in_one_bucket", 1, 2) else { return };
+    bucket::claims_are_backed_up_and_restored(&cluster);
+}
+
+#[test]
+fn data_is_kept_when_hosts_are_lost() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_when_hosts_are_lost", 1, 3) else { return };
+    bucket::the_newest_copy_survives_its_host(&cluster);
+}
+
+#[test]
+fn data_is_kept_consistent_on_this_disk() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_consistent_on_this_disk", 1, 1) else { return };
+    consistency::busy_databases_restore(&cluster, false);
+}
+
+#[test]
+fn data_is_kept_consistent_on_xfs() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_consistent_on_xfs", 1, 1) else { return };
+    consistency::busy_databases_restore(&cluster, true);
 }
 
 #[test]

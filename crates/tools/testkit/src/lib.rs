@@ -5,6 +5,7 @@ mod driver;
 mod eventually;
 pub mod faults;
 mod logs;
+pub mod s3;
 mod shown;
 
 pub use driver::{balsa, holds_within, output, poll, run};

@@ -15,12 +15,15 @@ pub(crate) fn run(name: &str, flags: &[&str]) -> Result<()> {
     let purpose = match name {
         "store" | "scale" | "churn" | "steady" | "hollow" | "controllers" | "api" | "scheduler" => Purpose::Build,
         "check" | "crash" | "failover" | "idle" | "kills" | "pods" => Purpose::Run,
-        "images" | "move" | "storage" => Purpose::Test,
+        "backup" | "images" | "move" | "storage" => Purpose::Test,
         "network" => Purpose::BenchNetwork,
         _ => bail!("bench {name} is not known\n\n{HELP}"),
     };
     let mut command = Command::new(target_dir().join("release/balsa-bench"));
     command.arg(name).arg("--balsa").arg(binary());
+    if name == "backup" {
+        command.env("PATH", setup::path_for_tests(true)?);
+    }
     if IN_TARGET_DIRECTORY.contains(&name) {
         command.arg("--dir").arg(root().join("target"));
     }

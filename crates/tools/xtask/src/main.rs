@@ -86,6 +86,9 @@ cargo xtask bench storage   writes to a `sized` volume, compared with a plain
 cargo xtask bench move      the pause of a PostgreSQL database of 1 GiB that
                             moves, and the rate of its copy, compared with plain
                             rsync (as root); fails when a target is missed
+cargo xtask bench backup    the pause of a backup of 1 GiB and of 100,000 files,
+                            and its rate, compared with plain restic (as root);
+                            fails when a target is missed
 cargo xtask bench controllers [--no-kubernetes]
                             time from creating 500 Deployments until all pods
                             exist, compared with kube-controller-manager; fails

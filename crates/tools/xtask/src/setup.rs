@@ -102,7 +102,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 33] = [
+    let table: [(Purpose, bool, &[&str]); 34] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -139,6 +139,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         // The StatefulSet test runs it in containers.
         (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
+        (Purpose::Test, has("/usr/bin/sqlite3"), &["sqlite3"]),
         (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
         (Purpose::Test, exists("rsync") && exists("setfacl") && exists("setfattr"), &["rsync", "acl", "attr"]),
         (Purpose::Test, exists("xz"), &["xz-utils"]),
@@ -231,7 +232,7 @@ pub(crate) fn base_images() -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// PATH with kubectl, and outside the gate with Go and rclone. Missing programs are installed into the cache.
+/// PATH with kubectl, and outside the gate with Go, rclone and SeaweedFS. Missing programs are installed into the cache.
 pub(crate) fn path_for_tests(is_long: bool) -> Result<OsString> {
     let mut directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     if std::env::var_os("KUBECTL").is_none() && !exists("kubectl") {
@@ -243,6 +244,9 @@ pub(crate) fn path_for_tests(is_long: bool) -> Result<OsString> {
     }
     if is_long && !exists("rclone") {
         directories.push(conda_programs(&["rclone"], &["rclone"]).context("the long tier needs rclone 1.65 or newer")?);
+    }
+    if is_long && !exists("weed") {
+        directories.push(conda_programs(&["weed"], &["seaweedfs"]).context("the long tier needs SeaweedFS")?);
     }
     Ok(std::env::join_paths(directories)?)
 }

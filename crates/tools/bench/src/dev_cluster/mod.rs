@@ -1,5 +1,6 @@
 //! The benchmarks that drive a development cluster through the `balsa` binary. They block, and need no async runtime.
 
+mod backups;
 mod baseline;
 mod check;
 mod crash;
@@ -40,6 +41,8 @@ pub(crate) struct Kills {
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Bench {
+    /// Measure the pause of a volume's backup, and compare its rate with restic.
+    Backup(Binary),
     /// Compare a short `store` and `idle` with the committed baseline.
     Check(Options<check::Flags>),
     /// Crash hosts under requests to a Service, an Ingress and a pool address.
@@ -62,6 +65,7 @@ pub(crate) enum Bench {
 
 pub(crate) fn run(bench: &Bench) -> Result<()> {
     match bench {
+        Bench::Backup(binary) => backups::bench(&binary.balsa),
         Bench::Check(Options { binary, flags }) => check::bench(&binary.balsa, flags),
         Bench::Crash(Options { binary, flags }) => crash::bench(&binary.balsa, flags),
         Bench::Failover(Options { binary, flags }) => failover::bench(&binary.balsa, flags),

@@ -1,7 +1,7 @@
 //! Runs docs/guides/deploy.md block by block. The switch has the CA, which is pebble, and the visitor of the site.
 
 use super::hosts::Host;
-use super::{blocks, on_hosts, runs_on};
+use super::{blocks, on_hosts, runs_on, total_loss};
 use crate::{binary, package, root, setup};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
@@ -128,15 +128,16 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     })?;
     wait("the shared address", || visit(switch, "10.0.0.200").map(Some))?;
 
+    let saved = total_loss::back_up(switch, hosts).context("setting up the bucket")?;
     hosts[0].disconnect(switch)?;
     let killed = Instant::now();
     drop(hosts.remove(0));
     wait("the site on another host", || visit(switch, "10.0.0.200").map(Some))?;
     eprintln!("the site returned {:.1?} after the first host was killed", killed.elapsed());
-    Ok(())
+    total_loss::recover(dir, &deb, switch, hosts, &saved).context("recovering from a total loss")
 }
 
 #[test]
-fn a_project_gets_https_and_survives_its_first_host() {
-    on_hosts("a_project_gets_https_and_survives_its_first_host", check);
+fn a_project_gets_https_and_survives_its_hosts() {
+    on_hosts("a_project_gets_https_and_survives_its_hosts", check);
 }

@@ -5,6 +5,7 @@ mod first_project;
 mod hosts;
 mod rented_server;
 mod runbooks;
+mod total_loss;
 
 use crate::{binary, package, root};
 use anyhow::{Context, Result, ensure};

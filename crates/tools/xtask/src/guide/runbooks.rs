@@ -67,7 +67,7 @@ fn recover(page: &str, dir: &Path, site: &Site, hosts: &mut [Host]) -> Result<()
 }
 
 /// The text below a second-level heading, which must contain a shell block.
-fn section<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
+pub(super) fn section<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).with_context(|| format!("no heading {heading:?}"))?;
     let text = rest.split_once("\n## ").map_or(rest, |(text, _)| text);
     ensure!(!blocks(text).is_empty(), "{heading:?} has no shell block");
