@@ -94,6 +94,7 @@ fn a_restore_in_place_can_be_undone(cluster: &Cluster, name: &str) {
     assert_contains(&failure(cluster, &["volume", "restore", name]), "--yes");
     cluster.ok(&["volume", "restore", name, "--yes"]);
     assert_eq!(day(cluster, name), "monday");
+    assert_contains(&failure(cluster, &["volume", "restore", name, "--yes"]), "--discard-replaced");
     cluster.ok(&["volume", "restore", name, "--undo", "--yes"]);
     assert_eq!(day(cluster, name), "wednesday");
     assert_eq!(cluster.json(&["get", "pvc", name])["metadata"]["uid"], uid);
@@ -111,12 +112,14 @@ fn a_new_claim_deletes_nothing_of_the_old_one(cluster: &Cluster, storage: &Stora
     for _ in 0..2 {
         cluster.ok(&["volume", "backup", "db"]);
     }
+    assert_contains(&failure(cluster, &["volume", "restore", "db", "--yes"]), "several claims have had this name");
     let n_files = files(&storage.dir.join("bucket/balsa/volumes")).len();
     cluster.ok(&["backup", "prune"]);
     assert_eq!(backups(cluster, "db").len(), n_before + 1);
     assert!(files(&storage.dir.join("bucket/balsa/volumes")).len() < n_files);
     cluster.ok(&["volume", "restore", "db", "--backup", old, "--yes"]);
     assert_eq!(day(cluster, "db"), "monday");
+    cluster.ok(&["volume", "restore", "db", "--backup", old, "--discard-replaced", "--yes"]);
 }
 
 fn a_tenant_reads_only_its_own_backups(cluster: &Cluster) {
@@ -131,6 +134,15 @@ fn a_tenant_reads_only_its_own_backups(cluster: &Cluster) {
     }
     cluster.ok(&["volume", "restore", "files", "--into", "other/copy"]);
     cluster.kubectl(&["delete", "namespace", "other", "--wait=false"], "");
+}
+
+fn a_sparse_file_that_exceeds_its_claim_is_reported_and_restored(cluster: &Cluster) {
+    shell(cluster, "files", "truncate -s 20M /data/sparse");
+    cluster.ok(&["volume", "backup", "files"]);
+    assert_contains(&failure(cluster, &["backup", "verify"]), "enlarge the claim");
+    cluster.ok(&["volume", "restore", "files", "--into", "larger"]);
+    cluster.remove(&["pvc", "larger"]);
+    shell(cluster, "files", "rm /data/sparse");
 }
 
 fn a_verification_finds_damage(cluster: &Cluster, storage: &Storage) {
@@ -177,6 +189,7 @@ pub(super) fn claims_are_backed_up_and_restored(cluster: &Cluster) {
     eventually("a pod", || assert_contains(&cluster.kubectl(&["get", "pods"], ""), "Pending"));
     cluster.ok(&["volume", "restore", "files"]);
     assert_eq!(day(cluster, "files"), "wednesday");
+    a_sparse_file_that_exceeds_its_claim_is_reported_and_restored(cluster);
     cluster.ok(&["backup", "now"]);
     a_verification_finds_damage(cluster, &storage);
 }

@@ -164,7 +164,7 @@ pub(super) fn a_damaged_backup_is_not_replaced_by_an_older_one(cluster: &Cluster
         cluster.claim(name, ("local", "16Mi"), restoring("damaged", &source));
         cluster.user(name, name, json!({}));
     }
-    cluster.until_event("newest", &format!("default/damaged@ID with one of [{}]", older.id));
+    cluster.until_event("newest", &format!("specify the ID of one of these: {}", older.id));
     cluster.remove(&["pod,pvc", "newest"]);
     cluster.until_running("older");
     assert_eq!(back_up(cluster, "damaged").error, "");

@@ -154,6 +154,19 @@ fn pod_blocker(pod: &Record, view: &View) -> Option<String> {
     Some(format!("the template of pod {name} sets spec.nodeName; remove that field"))
 }
 
+/// Whether a pod without a node is of an earlier revision of its Deployment. It stays until its successor has its volumes.
+fn is_superseded(pod: &Record, view: &View) -> bool {
+    const REVISION: &str = "deployment.kubernetes.io/revision";
+    let controller_of = |record: &Record, name: &str, kind| {
+        let owner = record.header.controller().filter(|owner| owner.kind == name)?;
+        view.get(&Key::new(kind, &record.key.namespace, &owner.name))
+    };
+    let Some(set) = controller_of(pod, "ReplicaSet", registry::REPLICA_SET) else { return false };
+    let deployment = controller_of(set, "Deployment", registry::DEPLOYMENT);
+    pod.header.node_name.is_none()
+        && deployment.is_some_and(|current| current.annotation(REVISION) != set.annotation(REVISION))
+}
+
 /// The snapshots of `sized` volumes.
 fn snapshots(view: &View) -> impl Iterator<Item = &Arc<Record>> {
     let definition = view.get(&Key::new(registry::DEFINITION, "", &format!("volumesnapshotcontents.{SNAPSHOT_GROUP}")));
@@ -285,6 +298,9 @@ impl<'a> Plan<'a> {
         match request {
             Request::Replace(text) => plan.add_replaced(first, text, view, now),
             _ => plan.gather(first, request.is_restore(), view),
+        }
+        if request.is_restore() && !plan.replaces_data {
+            plan.pods.retain(|pod| !is_superseded(pod, view));
         }
         if plan.members.len() > CLAIMS_MAX || plan.pods.len() > PODS_MAX {
             let why = format!(

@@ -5,20 +5,44 @@ use objects::kinds::node::Summary;
 use objects::storage;
 use objects::views::PersistentVolume;
 use objects::volumes::backup;
-use objects::{Key, Timestamp, registry};
+use objects::{Key, Record, Timestamp, registry};
 use state::View;
-use volume_moves::{Move, Origin, Phase};
+use std::sync::Arc;
+use volume_moves::{DISCARD_REPLACED, Move, Origin, Phase};
 
 /// Masters of an earlier level cannot read the record of such a restore.
 const LEVEL: u32 = 7;
 
 impl<'a> Member<'a> {
-    /// The node and the handle of the data that the last move or restore has left.
-    pub fn old_copy(&self, view: &'a View) -> Option<(&'a str, &'a str)> {
+    fn old_copies(&self, view: &'a View) -> impl Iterator<Item = (&'a Arc<Record>, Move)> {
         let copies = view.list(registry::PERSISTENT_VOLUME, "", None).filter(|copy| copy.header.deletion.is_none());
         let records = copies.filter_map(|copy| Some((copy, Move::of(copy.view()).ok()??)));
-        let own = records.filter(|(_, moving)| moving.phase == Phase::Kept && self.volume.key.name == moving.volume);
-        let (copy, moving) = own.max_by_key(|(_, moving)| moving.started_ms)?;
+        records.filter(|(_, moving)| moving.phase == Phase::Kept && self.volume.key.name == moving.volume)
+    }
+
+    /// A restore deletes what an earlier restore has replaced, which can be the only copy of that data.
+    fn check_replaced(&self, text: &str, view: &'a View) -> Result<(), String> {
+        let is_earlier = |moving: &Move| moving.request.is_restore() && moving.request.annotation().1 != text;
+        let is_allowed = self.is_missing() || text.split(' ').any(|word| word == DISCARD_REPLACED);
+        match self.old_copies(view).find(|(_, moving)| is_earlier(moving)) {
+            Some((_, moving)) if !is_allowed && !is_lost(self.node(), view) => Err(format!(
+                "this would delete the data that the restore of claim {} replaced at {}; pass --{DISCARD_REPLACED}, or \
+                 restore into a new claim with --into",
+                self.claim.key.name,
+                Timestamp(moving.since_ms).rfc3339()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn last_old_copy_is_of_restore(&self, view: &'a View) -> bool {
+        let last = self.old_copies(view).max_by_key(|(_, moving)| moving.started_ms);
+        last.is_some_and(|(_, moving)| moving.request.is_restore())
+    }
+
+    /// The node and the handle of the data that the last move or restore has left.
+    pub fn old_copy(&self, view: &'a View) -> Option<(&'a str, &'a str)> {
+        let (copy, moving) = self.old_copies(view).max_by_key(|(_, moving)| moving.started_ms)?;
         if !moving.is_set_aside {
             return None;
         }
@@ -53,6 +77,11 @@ impl<'a> Plan<'a> {
             let member =
                 member.ok_or_else(|| format!("claim {name:.253} has no volume of the class local or sized"))?;
             let node = self.node_for(member, &origin, view)?;
+            // Undoing a restore swaps the two copies, and deletes neither.
+            let is_swap = origin == Origin::OldCopy && member.last_old_copy_is_of_restore(view);
+            if !is_swap {
+                member.check_replaced(text, view)?;
+            }
             if !self.members.is_empty() && node != self.to {
                 return Err(format!("the data of claim {name} is on another node; restore it separately"));
             }

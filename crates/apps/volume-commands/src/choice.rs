@@ -6,10 +6,10 @@ use backup_catalog::Backup;
 use backup_catalog::api::{Catalog, Listed};
 use backup_catalog::choice::{self, Scope};
 use cli_support::discovery::escape;
-use objects::views::Object;
+use objects::views::{ClaimPhase, Object, PersistentVolumeClaim};
 use objects::volumes::backup::{SECRET, Status};
 use objects::{Timestamp, Value};
-use volume_moves::{Origin, Request};
+use volume_moves::{DISCARD_REPLACED, Origin, Request};
 
 pub use backup_catalog::choice::Wanted;
 
@@ -22,19 +22,21 @@ pub struct Choice {
     pub time_ms: Option<i64>,
     /// What the bucket has recorded of the claim.
     pub(crate) manifest: Option<Value>,
+    pub(crate) bytes: u64,
     pub(crate) grant: String,
 }
 
 impl Choice {
     pub fn without_record(origin: Origin, description: String, time_ms: Option<i64>) -> Choice {
-        Choice { origin, description, time_ms, manifest: None, grant: String::new() }
+        Choice { origin, description, time_ms, manifest: None, bytes: 0, grant: String::new() }
     }
 }
 
 /// One request for several claims, which is written on the first.
-pub fn request<'a>(origins: impl IntoIterator<Item = (&'a Name, &'a Origin)>) -> Request {
+pub fn request<'a>(origins: impl IntoIterator<Item = (&'a Name, &'a Origin)>, discards_replaced: bool) -> Request {
     let entries = Vec::from_iter(origins.into_iter().map(|(claim, origin)| format!("{}={origin}", claim.name)));
-    Request::Replace(format!("{} {}", entries.join(","), crate::nonce()))
+    let text = format!("{} {}", entries.join(","), crate::nonce());
+    Request::Replace(if discards_replaced { format!("{text} {DISCARD_REPLACED}") } else { text })
 }
 
 /// The backups in the cluster's bucket that the namespace `target` can restore.
@@ -87,6 +89,7 @@ pub fn from_catalog(catalog: &Catalog, name: &str, claim_uid: Option<&str>, want
         description: format!("the backup {}{caveat}", backup.describe()),
         time_ms: Some(backup.time_ms),
         manifest: Some(backup.manifest.clone()),
+        bytes: backup.bytes,
         grant: grant.unwrap_or_default(),
     }))
 }
@@ -100,8 +103,13 @@ pub(crate) fn choose(api: &Api, name: &Name, claim: Option<&Value>, target: &str
             if !catalog.has_bucket {
                 bail!("the cluster has no bucket; run `balsa backup setup URL`");
             }
-            from_catalog(&catalog, &name.name, claim.map(|claim| Object::of(claim).uid()), wanted)?
-                .context("it has no backup")
+            let uid = claim.map(|claim| Object::of(claim).uid());
+            let chosen = from_catalog(&catalog, &name.name, uid, wanted)?.context("it has no backup")?;
+            // A claim that has data may be the empty successor of the wanted one. Without a UID, that is an error.
+            if claim.is_some_and(|claim| PersistentVolumeClaim::of(claim).status().phase() != ClaimPhase::Lost) {
+                from_catalog(&catalog, &name.name, None, wanted)?;
+            }
+            Ok(chosen)
         }
     };
     chosen().with_context(|| format!("cannot restore {name}"))

@@ -59,7 +59,9 @@ pub(crate) fn age(time_ms: Option<i64>) -> String {
 /// What the user must know about a claim's backups.
 pub(crate) fn remark(claim: &Claim) -> String {
     let verification = claim.status.verification.as_ref().map_or("", |last| &last.error);
-    printable(&if claim.phase == "Lost" {
+    printable(&if claim.phase == "Lost" && claim.n_backups == 0 && claim.secret.is_empty() {
+        "its data is missing, and it has no backup".into()
+    } else if claim.phase == "Lost" {
         format!("its data is missing; run `balsa volume restore {}/{}`", claim.namespace, claim.name)
     } else if !claim.status.error.is_empty() {
         format!("FAILED: {}", claim.status.error)

@@ -141,15 +141,19 @@ pub fn finish(api: &Api, claim: &Name, request: &Request) -> Result<()> {
 
 fn cancel(api: &Api, claim: &Name) -> Result<()> {
     let requester = requester(api, claim)?.unwrap_or_else(|| claim.clone());
-    if Request::of(Object::of(&get(api, &requester)?)).is_none() {
+    let Some(running) = Request::of(Object::of(&get(api, &requester)?)) else {
         println!("{claim} is not being moved.");
         return Ok(());
-    }
+    };
     request(api, &requester, None, None)?;
     match follow(api, &requester)? {
+        Some(Status { phase: Stage::Completed, .. }) if running.is_restore() => {
+            bail!("too late: {claim} has been restored")
+        }
         Some(Status { phase: Stage::Completed, to, .. }) => {
             bail!("too late: the volume of {claim} has already moved to {to}")
         }
+        _ if running.is_restore() => println!("Cancelled the restore of {claim}."),
         _ => println!("Cancelled the move of {claim}."),
     }
     Ok(())

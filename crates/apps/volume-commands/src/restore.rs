@@ -26,6 +26,9 @@ pub struct Selection {
     /// Return to the data that the last restore or move has replaced. That is kept for a day.
     #[arg(long, conflicts_with_all = ["backup", "time"])]
     undo: bool,
+    /// Delete the data that an earlier restore has replaced within the last day.
+    #[arg(long)]
+    discard_replaced: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
@@ -83,12 +86,13 @@ impl Selection {
 }
 
 /// Replaces the data of claims that are on one node, at one moment.
-fn replace(api: &Api, group: &[(&Name, Choice)]) -> Result<()> {
+fn replace(api: &Api, group: &[(&Name, Choice)], selection: &Selection) -> Result<()> {
     let Some((first, _)) = group.first() else { return Ok(()) };
     for (name, choice) in group.iter().filter(|(_, choice)| !choice.grant.is_empty()) {
         api.merge(&name.claim_path(), &json!({"metadata": {"annotations": {RESTORE_GRANT: choice.grant}}}))?;
     }
-    let request = choice::request(group.iter().map(|(name, choice)| (*name, &choice.origin)));
+    let request =
+        choice::request(group.iter().map(|(name, choice)| (*name, &choice.origin)), selection.discard_replaced);
     moves::request(api, first, Some(&request), None)?;
     eprintln!("The restore continues without this command. To stop it, run `balsa volume move {first} --cancel`.");
     moves::finish(api, first, &request)?;
@@ -120,7 +124,9 @@ pub fn in_place(api: &Api, claims: &[Name], selection: &Selection) -> Result<()>
     if replaces_data {
         crate::confirm("The pods restart, and the present data is kept for a day.", selection.yes)?;
     }
-    crate::all_of(by_node.values().flat_map(|group| group.chunks(CLAIMS_MAX)).map(|group| replace(api, group)))?;
+    crate::all_of(
+        by_node.values().flat_map(|group| group.chunks(CLAIMS_MAX)).map(|group| replace(api, group, selection)),
+    )?;
     if replaces_data {
         println!("For a day, --undo returns to the data that was replaced.");
     }
@@ -137,6 +143,11 @@ fn new_claim(source: &Name, original: Option<&Value>, target: &Name, choice: &Ch
         "spec": {"accessModes": spec.access_modes(), "resources": spec.resources(), "storageClassName": spec.storage_class_name()},
     });
     Object::edit(&mut claim).metadata().name().set(target.name.as_str());
+    // Sparse files are restored at their full size, and the file system needs some room of its own.
+    if choice.bytes > objects::storage::bytes(&spec.resources().requests().storage().tree()).unsigned_abs() {
+        let size = format!("{}Mi", choice.bytes.div_ceil(1 << 20) * 5 / 4 + 16);
+        PersistentVolumeClaim::edit(&mut claim).spec().resources().set(json!({"requests": {"storage": size}}));
+    }
     let from = match &choice.origin {
         Origin::Backup(id) => format!("{source}@{id}"),
         Origin::Latest | Origin::OldCopy => source.to_string(),

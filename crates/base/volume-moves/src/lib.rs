@@ -10,7 +10,7 @@ pub mod steps;
 
 pub use phases::{Facts, Next, next};
 pub use record::{Duty, Move, Phase, RECORD};
-pub use request::{Origin, RATE, Request, bytes_per_second, origins, validate};
+pub use request::{DISCARD_REPLACED, Origin, RATE, Request, bytes_per_second, origins, validate};
 pub use status::{STATUS, Stage, Status};
 
 /// The worker can send and receive volumes.

@@ -44,6 +44,9 @@ impl std::fmt::Display for Origin {
     }
 }
 
+/// A word in the text of a restore: the data that an earlier restore has replaced may be deleted.
+pub const DISCARD_REPLACED: &str = "discard-replaced";
+
 /// Parses `ORIGIN[,CLAIM=ORIGIN...] [ANY TEXT]`. The result has the claim `own`, and each claim once.
 pub fn origins<'a>(text: &'a str, own: &'a str) -> Option<Vec<(&'a str, Origin)>> {
     let mut all: Vec<(&str, Origin)> = Vec::new();

@@ -199,7 +199,7 @@ impl Steps<'_> {
             let request = if group.iter().all(|(_, origin)| *origin == Origin::Latest) {
                 Request::Restore(self.host.name.clone())
             } else {
-                choice::request(group.iter().map(|(claim, origin)| (claim, origin)))
+                choice::request(group.iter().map(|(claim, origin)| (claim, origin)), false)
             };
             match volume::request(self.api, first, Some(&request), None) {
                 Ok(()) => requested.push((first.clone(), request)),

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use volume_moves::{KEPT_MS, Move};
 
-/// A volume has at most one old copy, and that ends with it. Otherwise a namespace could fill the nodes beyond its quota.
+/// A volume has at most one old copy from a move and one from a restore, and both end with it. Otherwise a namespace could
+/// fill the nodes beyond its quota.
 pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
     let (view, now) = (context.view, context.now);
-    let mut newest: BTreeMap<&str, i64> = BTreeMap::new();
+    let mut newest: BTreeMap<(&str, bool), i64> = BTreeMap::new();
     for (_, moving) in old {
-        let started_ms = newest.entry(&moving.volume).or_insert(moving.started_ms);
+        let started_ms = newest.entry(series(moving)).or_insert(moving.started_ms);
         *started_ms = moving.started_ms.max(*started_ms);
     }
     for (copy, moving) in old {
@@ -24,7 +25,7 @@ pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
             Some(volume) if is_moving(volume.view()) => false,
             // A restore has used it.
             Some(volume) if moving.from != moving.to && volume.annotation(SELECTED_NODE) == Some(&moving.from) => true,
-            Some(_) if copy.header.deletion.is_some() || moving.started_ms < newest[moving.volume.as_str()] => true,
+            Some(_) if copy.header.deletion.is_some() || moving.started_ms < newest[&series(moving)] => true,
             // While the volume's node is down, this may be the last copy.
             Some(volume) => {
                 now.0.saturating_sub(moving.since_ms) >= KEPT_MS
@@ -38,4 +39,9 @@ pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
             context.round.actions.extend(writes::update(copy, object));
         }
     }
+}
+
+/// The data that a restore has replaced exists nowhere else, so a move does not displace it.
+fn series(moving: &Move) -> (&str, bool) {
+    (&moving.volume, moving.request.is_restore())
 }

@@ -406,6 +406,36 @@ fn a_restore_in_place_stops_the_pods_only_after_the_download_and_happens_once() 
     assert!(cluster.discarded().is_empty());
     // A tool applies the same manifest again.
     assert_eq!(cluster.annotate("data", REPLACE, Some("0123abcd")).copies().len(), 1);
+
+    assert!(cluster.annotate("data", REPLACE, Some("latest")).status("data").message.contains("--discard-replaced"));
+    let moved = cluster.annotate("data", TO, Some("b")).complete();
+    assert_eq!((moved.place("data").0, moved.discarded()), ("b".into(), vec![]), "a move keeps the replaced data");
+}
+
+#[test]
+fn a_pod_of_an_earlier_revision_does_not_keep_a_claim_on_a_lost_node() {
+    for (revision, expected) in [("1", Stage::Failed), ("2", Stage::Restoring)] {
+        let mut cluster = Cluster::new();
+        cluster.claim("data", LOCAL_DRIVER, "a");
+        let status = json!({"id": "0123abcd"}).to_string();
+        cluster.put(CLAIM, "data", json!({"metadata": {"annotations": {backup::SECRET: "s", backup::STATUS: status}}}));
+        cluster.put(registry::NODE, "a", json!({"metadata": {"annotations": {volume_moves::LOST: "true"}}}));
+        let mut trust = trust::Trust::default();
+        trust.mark_retired("a");
+        let mut secret = json!({});
+        trust.write(&mut secret).unwrap();
+        cluster.put(registry::SECRET, &format!("{}/{}", trust::NAMESPACE, trust::NAME), secret);
+
+        let owners =
+            |kind: &str| json!([{"apiVersion": "apps/v1", "kind": kind, "name": "s", "uid": "s", "controller": true}]);
+        let at = |revision: &str| json!({"deployment.kubernetes.io/revision": revision});
+        cluster.put(registry::DEPLOYMENT, "s", json!({"metadata": {"annotations": at(revision)}}));
+        let set = json!({"annotations": at("1"), "ownerReferences": owners("Deployment")});
+        cluster.put(registry::REPLICA_SET, "s", json!({"metadata": set}));
+        let spec = json!({"nodeName": null, "nodeSelector": {objects::volumes::moves::HOSTNAME: "a"}});
+        cluster.pod("p", &["data"], json!({"metadata": {"ownerReferences": owners("ReplicaSet")}, "spec": spec}));
+        assert_eq!(cluster.annotate("data", RESTORE, Some("a")).status("data").phase, expected);
+    }
 }
 
 #[test]

@@ -219,6 +219,17 @@ impl Attempt {
         let backup = repository.choose(&claim, id, children).await?;
         self.outcome.id = backup.short_id();
         self.outcome.lineage = backup.lineage.clone();
+        if verifies && let Some(volume) = blocking(|| self.store.find(&self.job.handle))? {
+            let bytes = blocking(|| volume.bytes())?;
+            if backup.bytes > bytes {
+                bail!(
+                    "the backup has {} MiB with its sparse files, and cannot be restored into this claim of {} MiB; \
+                     enlarge the claim",
+                    backup.bytes.div_ceil(1 << 20),
+                    bytes >> 20
+                );
+            }
+        }
         let _reservation = match self.make_room(backup.bytes).await {
             room if verifies && (room.is_err() || backup.bytes > VERIFIED_BYTES_MAX) => {
                 let why = room.err().map_or("the backup has over 10 GiB".into(), |error| format!("{error:#}"));
