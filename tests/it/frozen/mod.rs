@@ -14,6 +14,7 @@ use testkit::eventually;
 use volume_moves::{Move, Phase, Stage};
 
 const OBJECTS: &str = "objects.jsonl.xz";
+const CLUSTER_SECRET: &str = "Secret kube-system/balsa-cluster";
 /// What the pod `notes` prints: a file of its volume, a key of a ConfigMap, and a key of a Secret.
 const NOTES_OUTPUT: &str = "found: worth keeping, hello from the log, test-password";
 
@@ -23,6 +24,7 @@ const VOLUME_BACKUP_SINCE: u32 = 4;
 const PROJECT_SINCE: u32 = 5;
 const RELEASES_SINCE: u32 = 6;
 const MOVE_SINCE: u32 = 6;
+const RECOVERY_KEY_SINCE: u32 = 7;
 
 /// The recorded levels from `first` on.
 fn levels(first: u32) -> impl Iterator<Item = u32> {
@@ -44,6 +46,7 @@ fn a_masters_directory_opens() {
         let Some(mut host) = Host::new("frozen::a_masters_directory_opens", level) else { return };
         host.unpack("master.tar.xz");
         check_master(&mut host, level);
+        check_backup_of_level(&host, level);
     }
 }
 
@@ -136,12 +139,34 @@ fn the_record_of_a_move_parses() {
     }
 }
 
-/// Without controllers, every object must be as it was, including its status, revision and managed fields.
+/// Before the level rises, the master saves a backup, which the key file next to its encryption key opens.
+fn check_backup_of_level(host: &Host, level: u32) {
+    let find = |directory: &str, is_wanted: &dyn Fn(&String) -> bool| {
+        let name = eventually(directory, || entries(&host.path(directory)).into_iter().find(is_wanted));
+        host.path(directory).join(name).display().to_string()
+    };
+    let file = find("master-1/backups", &|name| name.ends_with(&format!("-level{level}.backup")));
+    let key = find("master-1", &|name| name.starts_with("recovery-") && name.ends_with(".key"));
+    let summary = host.balsa_json(&["backup", "inspect", &file, "--identity", &key]).unwrap();
+    assert!(summary["objects"]["secrets"].is_u64(), "{summary}");
+}
+
+/// Without controllers, every object must be as it was, including its status, revision and managed fields. The only
+/// migration adds the recovery key to the cluster's Secret.
 fn check_master(host: &mut Host, level: u32) {
     host.start_master(1, Controllers::Paused);
     host.log_in();
-    let recorded = recorded(level, OBJECTS);
-    let served = eventually("the stored objects", || expected::served(&host.kubeconfig(), &recorded));
+    let mut recorded = recorded(level, OBJECTS);
+    let has_key = |served: &Objects| served[CLUSTER_SECRET]["data"]["backups.json"].is_string();
+    let served = eventually("the stored objects", || {
+        let served = expected::served(&host.kubeconfig(), &recorded).map_err(|error| error.to_string())?;
+        if has_key(&served) { Ok(served) } else { Err("the cluster has no recovery key".to_string()) }
+    });
+    if level < RECOVERY_KEY_SINCE {
+        let secret = recorded.get_mut(CLUSTER_SECRET).unwrap();
+        secret["data"]["backups.json"] = served[CLUSTER_SECRET]["data"]["backups.json"].as_str().unwrap().into();
+        secret["metadata"]["resourceVersion"] = served[CLUSTER_SECRET]["metadata"]["resourceVersion"].clone();
+    }
     let mut differences = expected::differences(&recorded, &served);
     // The log deletes an object of the checkpoint. A later version may add objects of its own.
     for (name, object) in &served {
