@@ -113,6 +113,8 @@ fn a_new_claim_deletes_nothing_of_the_old_one(cluster: &Cluster, storage: &Stora
         cluster.ok(&["volume", "backup", "db"]);
     }
     assert_contains(&failure(cluster, &["volume", "restore", "db", "--yes"]), "several claims have had this name");
+    cluster.kubectl(&["annotate", "pvc", "db", "balsa.dev/restore=latest"], "");
+    cluster.until_event("db", "several claims have had this name");
     let n_files = files(&storage.dir.join("bucket/balsa/volumes")).len();
     cluster.ok(&["backup", "prune"]);
     assert_eq!(backups(cluster, "db").len(), n_before + 1);

@@ -74,10 +74,20 @@ pub fn from_secret(claim: &Value, wanted: Wanted) -> Result<Choice> {
 }
 
 /// `None` if there is no backup at all. `claim_uid` is that of the claim, if it exists.
-pub fn from_catalog(catalog: &Catalog, name: &str, claim_uid: Option<&str>, wanted: Wanted) -> Result<Option<Choice>> {
+pub fn from_catalog(
+    catalog: &Catalog,
+    name: &str,
+    claim_uid: Option<&str>,
+    replaces_data: bool,
+    wanted: Wanted,
+) -> Result<Option<Choice>> {
     let own = || catalog.items.iter().filter(|item| item.backup.claim == name);
-    let scope =
-        Scope { claim_uid, ancestry: &catalog.ancestry, unreadable: catalog.unreadable.first().map(String::as_str) };
+    let scope = Scope {
+        claim_uid,
+        replaces_data,
+        ancestry: &catalog.ancestry,
+        unreadable: catalog.unreadable.first().map(String::as_str),
+    };
     let backup = match choice::choose(own().map(|item| &item.backup), wanted, scope) {
         Err(choice::Error::None) => return Ok(None),
         chosen => chosen?,
@@ -104,12 +114,9 @@ pub(crate) fn choose(api: &Api, name: &Name, claim: Option<&Value>, target: &str
                 bail!("the cluster has no bucket; run `balsa backup setup URL`");
             }
             let uid = claim.map(|claim| Object::of(claim).uid());
-            let chosen = from_catalog(&catalog, &name.name, uid, wanted)?.context("it has no backup")?;
-            // A claim that has data may be the empty successor of the wanted one. Without a UID, that is an error.
-            if claim.is_some_and(|claim| PersistentVolumeClaim::of(claim).status().phase() != ClaimPhase::Lost) {
-                from_catalog(&catalog, &name.name, None, wanted)?;
-            }
-            Ok(chosen)
+            let has_data =
+                claim.is_some_and(|claim| PersistentVolumeClaim::of(claim).status().phase() != ClaimPhase::Lost);
+            from_catalog(&catalog, &name.name, uid, has_data, wanted)?.context("it has no backup")
         }
     };
     chosen().with_context(|| format!("cannot restore {name}"))

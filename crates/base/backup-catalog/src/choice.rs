@@ -20,6 +20,8 @@ pub enum Wanted<'a> {
 pub struct Scope<'a> {
     /// Only the backups of this claim are wanted, and not those of an earlier claim with its name.
     pub claim_uid: Option<&'a str>,
+    /// That claim has data, so it may be the empty successor of the wanted one.
+    pub replaces_data: bool,
     /// The epochs of the cluster that restores, with the current one at the end.
     pub ancestry: &'a [u64],
     /// Describes a backup that is missing from the list.
@@ -45,13 +47,13 @@ fn ambiguous<'a>(why: &str, candidates: impl IntoIterator<Item = &'a &'a Backup>
 }
 
 /// Removes the backups of other claims with the same name. Each list in this file starts with the newest.
-fn of_one_lineage<'a>(mut backups: Vec<&'a Backup>, claim_uid: Option<&str>) -> Result<Vec<&'a Backup>, Error> {
+fn of_one_lineage<'a>(mut backups: Vec<&'a Backup>, scope: Scope) -> Result<Vec<&'a Backup>, Error> {
     let mut newest = BTreeMap::new();
     for backup in backups.iter().filter(|backup| !backup.lineage.is_empty()) {
         newest.entry(&backup.lineage).or_insert(*backup);
     }
     let several = || ambiguous("several claims have had this name", newest.values());
-    let Some(uid) = claim_uid else { return if newest.len() > 1 { Err(several()) } else { Ok(backups) } };
+    let Some(uid) = scope.claim_uid else { return if newest.len() > 1 { Err(several()) } else { Ok(backups) } };
     let is_own = |backup: &&Backup| backup.claim_uid == uid || backup.claim_uid.is_empty();
     if !backups.iter().any(is_own) {
         return Err(ambiguous("only other claims with this name have backups", newest.values()));
@@ -59,6 +61,9 @@ fn of_one_lineage<'a>(mut backups: Vec<&'a Backup>, claim_uid: Option<&str>) -> 
     // A restored state can be older than the claim that replaced this one.
     if !backups.first().is_some_and(is_own) {
         return Err(ambiguous("a later claim with this name has a newer backup", &backups));
+    }
+    if scope.replaces_data && newest.len() > 1 {
+        return Err(several());
     }
     backups.retain(is_own);
     Ok(backups)
@@ -104,7 +109,7 @@ pub fn choose<'a>(
         (Wanted::Id(_), false) => return Err(ambiguous("several IDs start with these digits", &matching)),
         _ => {}
     }
-    let candidates = of_one_lineage(of_one_history(matching, scope.ancestry)?, scope.claim_uid)?;
+    let candidates = of_one_lineage(of_one_history(matching, scope.ancestry)?, scope)?;
     let newest = *candidates.first().ok_or(Error::None)?;
     match candidates.iter().find(|backup| backup.is_consistent) {
         Some(consistent) if !newest.is_consistent => Err(ambiguous(
@@ -179,6 +184,14 @@ mod tests {
         check("aa1 bb1 bb1", Wanted::Newest, own("b"), Ok(2));
         check("aa1 bb1", Wanted::Newest, own("a"), Err("a later claim"));
         check("aa1", Wanted::Newest, own("b"), Err("only other claims"));
+    }
+
+    #[test]
+    fn a_recreated_claim_is_not_restored_from_its_own_backup_silently() {
+        let in_place = Scope { claim_uid: Some("b"), replaces_data: true, ..Scope::default() };
+        check("aa1 bb1", Wanted::Newest, in_place, Err("several claims"));
+        check("aa1 bb1", Wanted::Id("1"), in_place, Ok(1));
+        check("aa1 ba1", Wanted::Newest, in_place, Ok(1));
     }
 
     #[test]

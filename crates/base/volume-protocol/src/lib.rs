@@ -131,6 +131,8 @@ pub struct Owner {
     /// The UID of the first claim that had the data.
     pub lineage: String,
     pub epoch: u64,
+    /// The job restores over data that exists.
+    pub replaces_data: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

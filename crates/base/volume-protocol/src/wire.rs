@@ -147,6 +147,7 @@ pub fn encode_response(id: u64, result: Result<Response, Error>) -> pb::VolumeJo
                 claim_uid: owner.claim_uid,
                 lineage: owner.lineage,
                 epoch: owner.epoch,
+                replaces_data: owner.replaces_data,
             })
         }
         Ok(Response::Turn(is_granted)) => Wire::Turn(is_granted),
@@ -165,8 +166,16 @@ pub fn decode_response(message: pb::VolumeJobResponse) -> Result<Response, Error
     use volume_job_response::Response as Wire;
     match message.response.ok_or_else(|| unknown("response"))? {
         Wire::Done(_) => Ok(Response::Done),
-        Wire::Repository(pb::VolumeRepository { credentials, check, namespace, claim_uid, lineage, epoch }) => {
-            let owner = Owner { claim_uid, lineage, epoch };
+        Wire::Repository(pb::VolumeRepository {
+            credentials,
+            check,
+            namespace,
+            claim_uid,
+            lineage,
+            epoch,
+            replaces_data,
+        }) => {
+            let owner = Owner { claim_uid, lineage, epoch, replaces_data };
             Ok(Response::Repository {
                 credentials: credentials.into_iter().collect(),
                 is_check_due: check,
@@ -226,7 +235,7 @@ mod tests {
                 credentials: [("k".into(), "v".into())].into(),
                 is_check_due: true,
                 namespace: "n".into(),
-                owner: Owner { claim_uid: "c".into(), lineage: "l".into(), epoch: 2 },
+                owner: Owner { claim_uid: "c".into(), lineage: "l".into(), epoch: 2, replaces_data: true },
             }),
             Ok(Response::Turn(false)),
             Ok(Response::Use(VolumeUse::Running)),

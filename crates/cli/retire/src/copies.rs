@@ -73,8 +73,10 @@ pub(crate) fn of_host(api: &Api, host: &Host) -> Result<Copies> {
         } else {
             let read = || choice::catalog(api, &name.namespace, &name.namespace).map_err(|error| format!("{error:#}"));
             match catalogs.entry(name.namespace.clone()).or_insert_with(read) {
-                Ok(catalog) => choice::from_catalog(catalog, &name.name, Some(Object::of(claim).uid()), Wanted::Newest)
-                    .map(|chosen| chosen.map_or(Copy::None, Copy::Backup)),
+                Ok(catalog) => {
+                    choice::from_catalog(catalog, &name.name, Some(Object::of(claim).uid()), false, Wanted::Newest)
+                        .map(|chosen| chosen.map_or(Copy::None, Copy::Backup))
+                }
                 Err(why) => Ok(Copy::Undecided(why.clone())),
             }
         };

@@ -18,7 +18,8 @@ pub fn owner(subject: &Record, claim: &Record, epoch: u64) -> Owner {
     let inherited = Status::of(&claim.value()).map(|status| status.lineage).unwrap_or_default();
     // A tenant can write the status, and the lineage becomes a tag.
     let lineage = if objects::validate::is_dns_label(&inherited) { inherited } else { claim_uid.clone() };
-    Owner { claim_uid, lineage, epoch }
+    let replaces_data = crate::volumes::transfers::record_of(subject).is_some_and(|moving| moving.replaces_data);
+    Owner { claim_uid, lineage, epoch, replaces_data }
 }
 
 /// The status after a backup that was saved.

@@ -165,6 +165,7 @@ impl Repository {
         let mut scope = Scope { unreadable: skipped.as_deref(), ..Scope::default() };
         if !self.owner.claim_uid.is_empty() {
             scope.claim_uid = Some(&self.owner.claim_uid);
+            scope.replaces_data = self.owner.replaces_data;
             scope.ancestry = std::slice::from_ref(&self.owner.epoch);
         }
         let chosen = choice::choose(&listed, id.map_or(Wanted::Newest, Wanted::Id), scope);
@@ -186,7 +187,12 @@ mod tests {
 
     #[test]
     fn a_claim_deletes_only_the_backups_that_it_has_made_itself() {
-        let owner = |claim_uid: &str, epoch| Owner { claim_uid: claim_uid.into(), lineage: "first".into(), epoch };
+        let owner = |claim_uid: &str, epoch| Owner {
+            claim_uid: claim_uid.into(),
+            lineage: "first".into(),
+            epoch,
+            ..Owner::default()
+        };
         let own = tags(&owner("new", 2), false);
         let history = [
             tags(&owner("new", 2), true),

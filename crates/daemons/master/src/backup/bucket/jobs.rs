@@ -71,6 +71,7 @@ impl Running {
         backups.retain(|backup| name.split_once('/') == Some((&backup.namespace, &backup.claim)));
         let scope = Scope {
             claim_uid: Some(self.owner.claim_uid.as_str()).filter(|uid| !uid.is_empty()),
+            replaces_data: self.owner.replaces_data,
             ancestry: &self.ancestry,
             unreadable: records.unreadable.first().map(String::as_str),
         };
