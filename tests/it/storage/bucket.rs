@@ -147,14 +147,34 @@ fn a_sparse_file_that_exceeds_its_claim_is_reported_and_restored(cluster: &Clust
     shell(cluster, "files", "rm /data/sparse");
 }
 
+fn damage(path: PathBuf) {
+    let damaged = Vec::from_iter(std::fs::read(&path).unwrap().iter().map(|byte| byte ^ 1));
+    std::fs::write(path, damaged).unwrap();
+}
+
+/// The trees stay intact, so restic sees no reason to upload the files again.
+fn backups_after_damage_can_be_restored(cluster: &Cluster, storage: &Storage) {
+    shell(cluster, "db", "head -c 3000000 /dev/urandom > /data/large");
+    let digest = shell(cluster, "db", "md5sum /data/large");
+    cluster.ok(&["volume", "backup", "db"]);
+    let packs = files(&storage.dir.join("bucket/balsa/volumes"));
+    damage(packs.into_iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap());
+    let n_before = backups(cluster, "db").len();
+    assert_contains(&failure(cluster, &["backup", "verify"]), "the verification of default/db failed");
+    eventually("a new backup", || assert_eq!(backups(cluster, "db").len(), n_before + 1));
+    cluster.ok(&["backup", "prune"]);
+    cluster.ok(&["backup", "verify"]);
+    shell(cluster, "db", "rm /data/large");
+    let newest = backups(cluster, "db")[0]["id"].take();
+    cluster.ok(&["volume", "restore", "db", "--backup", newest.as_str().unwrap(), "--discard-replaced", "--yes"]);
+    assert_eq!(shell(cluster, "db", "md5sum /data/large"), digest);
+}
+
 fn a_verification_finds_damage(cluster: &Cluster, storage: &Storage) {
     assert_contains(&cluster.ok(&["backup", "verify"]), "Verified the cluster's state");
     let root = storage.dir.join("bucket/balsa");
     let is_pack = |path: &PathBuf| path.components().any(|part| part.as_os_str() == "data");
-    for path in files(&root.join("volumes")).into_iter().filter(is_pack).chain(files(&root.join("state"))) {
-        let damaged = Vec::from_iter(std::fs::read(&path).unwrap().iter().map(|byte| byte ^ 1));
-        std::fs::write(path, damaged).unwrap();
-    }
+    files(&root.join("volumes")).into_iter().filter(is_pack).chain(files(&root.join("state"))).for_each(damage);
     let printed = failure(cluster, &["backup", "verify"]);
     assert_contains(&printed, "the verification of default/files failed");
     assert_contains(&printed, "is damaged, or was replaced");
@@ -193,6 +213,7 @@ pub(super) fn claims_are_backed_up_and_restored(cluster: &Cluster) {
     assert_eq!(day(cluster, "files"), "wednesday");
     a_sparse_file_that_exceeds_its_claim_is_reported_and_restored(cluster);
     cluster.ok(&["backup", "now"]);
+    backups_after_damage_can_be_restored(cluster, &storage);
     a_verification_finds_damage(cluster, &storage);
 }
 

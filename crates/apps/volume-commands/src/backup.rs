@@ -4,9 +4,9 @@ use crate::api::{Api, Name, POLL_EVERY};
 use crate::{Place, list, moves};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use backup_catalog::api::Claim;
+use cli_support::println;
 use cli_support::progress::{Progress, size};
 use cli_support::text::printable;
-use cli_support::{eprintln, println};
 use objects::json;
 use objects::views::Object;
 use objects::volumes::JOB;
@@ -54,12 +54,6 @@ impl Task {
         ensure!(!status.is_inconsistent, "{claim} was saved as {}, but {}", status.id, printable(&status.error));
         ensure!(status.error.is_empty(), "the backup of {claim} failed: {}", printable(&status.error));
         ensure!(status.succeeded_ms == status.started_ms, "the backup of {claim} was cancelled");
-        // A backup refers to the data that the repository already has, without reading it.
-        if status.verification.as_ref().is_some_and(|last| !last.error.is_empty()) {
-            eprintln!(
-                "warning: the last verification of {claim} failed, and this backup may too; run `balsa backup verify`"
-            );
-        }
         Ok(format!("Backed up {claim} as {} ({}).", status.id, size(status.bytes.unwrap_or(0))))
     }
 }

@@ -86,6 +86,8 @@ pub struct Report {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct JobAccess {
+    /// Of the repository that the job is to use.
+    pub generation: u32,
     pub password: String,
     pub has_repository: bool,
     /// The backup to restore or to verify.
@@ -97,6 +99,7 @@ pub struct JobAccess {
 #[serde(default, rename_all = "camelCase")]
 pub struct Snapshot {
     pub id: String,
+    pub generation: u32,
     pub bytes: u64,
     /// The time since the moment of which it is a copy. The worker's clock is not used.
     pub age_ms: i64,

@@ -5,6 +5,7 @@
 pub mod api;
 pub mod choice;
 pub mod expiry;
+pub mod generation;
 pub mod retention;
 
 use objects::{Timestamp, Value};
@@ -16,8 +17,10 @@ use serde::{Deserialize, Serialize};
 pub struct Backup {
     /// The ID of restic's snapshot.
     pub id: String,
-    /// The UID of the namespace, which names its repository.
+    /// The UID of the namespace, which names its repositories.
     pub repository: String,
+    /// Which of them has the snapshot.
+    pub generation: u32,
     pub namespace: String,
     pub claim: String,
     /// Empty for a snapshot that has no tags.

@@ -35,13 +35,24 @@ pub fn claim_record(backup: &Backup) -> String {
     format!("{}{}-{}", records_of_claim(&backup.repository, &backup.claim_uid), backup.epoch, backup.sequence)
 }
 
-/// The directory of a namespace's restic repository.
+/// The name of one of a namespace's restic repositories.
+pub fn generation(uid: &str, generation: u32) -> String {
+    if generation == 0 { uid.into() } else { format!("{uid}.{generation}") }
+}
+
+/// The inverse.
+pub fn split_generation(repository: &str) -> (&str, u32) {
+    let split = repository.split_once('.').and_then(|(uid, generation)| Some((uid, generation.parse().ok()?)));
+    split.unwrap_or((repository, 0))
+}
+
+/// The directory of a restic repository.
 pub fn repository(repository: &str) -> String {
     format!("volumes/{repository}/")
 }
 
-pub fn snapshots(uid: &str) -> String {
-    format!("{}snapshots/", repository(uid))
+pub fn snapshots(name: &str) -> String {
+    format!("{}snapshots/", repository(name))
 }
 
 /// The inverse, from the name of a snapshot.

@@ -121,6 +121,9 @@ pub struct Verification {
     pub warning: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// The backup that has failed, if the cause is damage in its repository.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub damaged: String,
 }
 
 /// Identifies a repository without revealing its URL.
@@ -133,6 +136,11 @@ impl Status {
     /// Whether the claim has, or may have, a backup in this repository.
     pub fn has_backup_in(&self, repository_id: &str) -> bool {
         !self.id.is_empty() && (self.repository.is_empty() || self.repository == repository_id)
+    }
+
+    /// The ID of the backup in which the last verification has found damage, or an empty string.
+    pub fn damaged(&self) -> &str {
+        self.verification.as_ref().map_or("", |last| &last.damaged)
     }
 
     /// A claim that has had no backup has the default status.

@@ -96,6 +96,12 @@ pub(super) fn finish_verification(
     let mut status = status_of(&claim.value())?;
     let verification = status.verification.get_or_insert_default();
     match result {
+        Ok(Outcome { id, check: Some(Err(why)), .. }) => {
+            let why = format!("the backup {id} is damaged: {why}");
+            verification.damaged = shortened(id);
+            verification.error = shortened(&why);
+            changes.tell(claim, Event::warning("BackupVerificationFailed", why));
+        }
         Ok(Outcome { id, warning, .. }) => {
             verification.id = shortened(id);
             verification.warning = shortened(warning);

@@ -49,7 +49,10 @@ fn is_held_by(lease: &Record, job: &Job) -> bool {
 pub(crate) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<bool, Error> {
     let (view, now, namespace) = (changes.view, changes.front.now(), job.subject.namespace.as_str());
     let repository = backup::repository_id(&credentials(view, node, job)?);
-    if crate::volumes::jobs::status_of(&subject(view, node, job)?.value())?.has_backup_in(&repository) {
+    let claim = subject(view, node, job)?;
+    let status = crate::volumes::jobs::status_of(&claim.value())?;
+    let needs_next_generation = claim.annotation(backup::SECRET).is_none() && !status.damaged().is_empty();
+    if status.has_backup_in(&repository) && !needs_next_generation {
         return Err(Error::Rejected(format!(
             "the repository is missing, but this claim has had a backup; correct the Secret or restore the repository, \
              or remove the annotation {} to start a new one",

@@ -27,15 +27,17 @@ pub struct Gateway {
     client: Arc<streaming::Client>,
     master: watch::Receiver<Option<String>>,
     path: String,
+    /// A job stays with the repository that it has opened.
+    pub(super) generation: u32,
 }
 
 impl Gateway {
     pub fn new(client: Arc<streaming::Client>, master: watch::Receiver<Option<String>>, job: &Job) -> Gateway {
-        Gateway { client, master, path: format!("{ROOT}/jobs/{}", job.token()) }
+        Gateway { client, master, path: format!("{ROOT}/jobs/{}", job.token()), generation: 0 }
     }
 
     pub(super) fn repository_path(&self) -> String {
-        format!("{}/restic/", self.path)
+        format!("{}/restic/{}/", self.path, self.generation)
     }
 
     async fn call<T: DeserializeOwned>(&self, method: Method, name: &str, body: Vec<u8>) -> Result<T> {
@@ -62,7 +64,8 @@ impl Gateway {
     }
 
     pub(super) async fn has_locks(&self) -> Result<bool> {
-        Ok(!self.call::<Vec<objects::Value>>(Method::GET, "restic/locks/", Vec::new()).await?.is_empty())
+        let locks = format!("restic/{}/locks/", self.generation);
+        Ok(!self.call::<Vec<objects::Value>>(Method::GET, &locks, Vec::new()).await?.is_empty())
     }
 
     /// A broken connection is restic's to report.

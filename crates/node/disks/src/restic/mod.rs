@@ -13,6 +13,7 @@ mod snapshots;
 
 pub use gateway::Gateway;
 pub use probe::prepare_creation;
+pub use process::Damage;
 pub use proxy::Destinations;
 pub use sandbox::Sandbox;
 
@@ -100,9 +101,11 @@ impl Repository {
         mut settings: Texts,
         owner: Owner,
         sandbox: Sandbox,
-        gateway: Gateway,
+        mut gateway: Gateway,
     ) -> Result<Repository> {
-        settings.insert("RESTIC_PASSWORD".into(), gateway.access().await?.password);
+        let access = gateway.access().await?;
+        gateway.generation = access.generation;
+        settings.insert("RESTIC_PASSWORD".into(), access.password);
         let route = Route::Masters(gateway);
         Ok(Repository { environment: settings, ca_bundle: None, route, sandbox, owner, may_have_lock: false.into() })
     }

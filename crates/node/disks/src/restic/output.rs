@@ -12,12 +12,25 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 const LINE_BYTES_MAX: u64 = 4 << 20;
 const LINES_KEPT: usize = 4;
 const LINE_CHARACTERS_KEPT: usize = 200;
+/// The parts of messages about a file of the repository that is missing, cut short or changed.
+const DAMAGE: [&str; 9] = [
+    "ciphertext verification failed",
+    "invalid data returned",
+    "not found in repository",
+    "no matching ID found",
+    "does not exist",
+    "StreamPack: ",
+    "ReadFull(",
+    "Fatal: Unmarshal",
+    "repository contains errors",
+];
 
 /// What restic has printed to its standard error.
 #[derive(Debug, Default)]
 pub(super) struct Errors {
     last: VecDeque<String>,
     pub(super) is_locked: bool,
+    pub(super) shows_damage: bool,
     /// The files that were deleted while their directory was read.
     pub(super) n_vanished: u64,
     /// restic only warns of a snapshot that it cannot load, and lists the others.
@@ -107,6 +120,7 @@ impl Errors {
         }
         let text = message.at("message").as_str().or(message.at("error.message").as_str()).unwrap_or(line);
         self.is_locked |= text.contains("repository is already locked");
+        self.shows_damage |= DAMAGE.iter().any(|part| text.contains(part));
         let kept: String = text.chars().take(LINE_CHARACTERS_KEPT).collect();
         if text.contains("could not load snapshot")
             || text.contains("Error loading snapshot")
@@ -154,6 +168,28 @@ pub(super) fn snapshots(listed: &str, now: Timestamp) -> serde_json::Result<Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn damage_is_distinguished_from_other_failures() {
+        let shows_damage = |line: &str| {
+            let mut errors = Errors::default();
+            errors.read(line).unwrap();
+            errors.shows_damage
+        };
+        for line in [
+            "ignoring error for /data/f: ciphertext verification failed",
+            "Fatal: load <index/8f792d0386>: invalid data returned",
+            "ignoring error for /data/f: StreamPack: ReadFull: unexpected EOF",
+            "ignoring error for /: id 1f708c48 not found in repository",
+            r#"invalid id "236b6eb7": no matching ID found for prefix "236b6eb7""#,
+        ] {
+            assert!(shows_damage(line), "{line}");
+        }
+        for line in ["ignoring error for /data/f: write /data/f: no space left on device", "Fatal: There were 1 errors"]
+        {
+            assert!(!shows_damage(line), "{line}");
+        }
+    }
 
     #[test]
     fn only_a_file_that_no_longer_exists_may_be_left_out() {

@@ -32,10 +32,16 @@ pub(super) struct Ran {
     memory_bytes: i64,
 }
 
+/// The storage has responded, but a file of the repository is missing or wrong.
+#[derive(Debug, thiserror::Error)]
+#[error("restic failed: {0}")]
+pub struct Damage(String);
+
 impl Ran {
     pub(super) fn checked(self) -> Result<String> {
         match (self.status.code(), self.unreachable) {
             (Some(0), _) => Ok(self.output),
+            (Some(_), None) if self.errors.shows_damage => Err(Damage(self.errors.text()).into()),
             (Some(_), None) => Err(anyhow!("restic failed: {}", self.errors.text())),
             (Some(_), Some(why)) => Err(anyhow!("{why}; restic failed: {}", self.errors.text())),
             (None, _) => {

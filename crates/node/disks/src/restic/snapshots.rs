@@ -107,7 +107,13 @@ impl Repository {
         match &self.route {
             Route::Masters(gateway) => {
                 let age_ms = moment.elapsed().as_millis() as i64;
-                let snapshot = api::Snapshot { id: outcome.id.clone(), bytes: outcome.bytes, age_ms, is_consistent };
+                let snapshot = api::Snapshot {
+                    id: outcome.id.clone(),
+                    generation: gateway.generation,
+                    bytes: outcome.bytes,
+                    age_ms,
+                    is_consistent,
+                };
                 outcome.backups = children.cancel.unless_cancelled(gateway.record(&snapshot)).await??;
             }
             Route::Storage { .. } if may_change && is_consistent => {

@@ -110,6 +110,13 @@ fn first_backup_at(record: &Record, policy: &Policy, status: &Status, context: &
     (is_older && !policy.has_secret).then_some(Timestamp(since_ms))
 }
 
+/// Damage in the cluster's bucket is followed by a backup, which goes to a new repository.
+fn replacement_at(policy: &Policy, status: &Status, now: Timestamp) -> Option<Timestamp> {
+    let found = status.verification.as_ref().filter(|last| !last.damaged.is_empty())?;
+    let is_newest = past(Timestamp(found.started_ms), now).0 > status.started_ms;
+    (is_newest && policy.schedule.is_some() && !policy.has_secret).then_some(now)
+}
+
 fn verification_due_at(
     policy: &Policy,
     status: &Status,
@@ -132,7 +139,11 @@ fn next_task(record: &Record, policy: &Policy, status: &Status, context: &Contex
     if is_new(NOW, &status.trigger) {
         return Some((Task::Backup, now));
     }
-    let times = [due_at(policy, status, record.header.created, now), first_backup_at(record, policy, status, context)];
+    let times = [
+        due_at(policy, status, record.header.created, now),
+        first_backup_at(record, policy, status, context),
+        replacement_at(policy, status, now),
+    ];
     let backup = times.into_iter().flatten().min().map(|at| (Task::Backup, at.max(now)));
     if view.state().feature_level() < VERIFY_LEVEL {
         return backup;

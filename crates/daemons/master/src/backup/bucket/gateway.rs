@@ -115,7 +115,12 @@ impl Repository<'_> {
         let found = match range(&headers) {
             None => self.store.bucket.get(name).await.map_err(of_storage)?.map(|bytes| hold(bytes).into_response()),
             Some((first, last)) => {
-                self.store.bucket.get_range(name, first, last).await.map_err(of_storage)?.map(|(bytes, size)| {
+                let found = match self.store.bucket.get_range(name, first, last).await {
+                    // A file that was cut short is damage, and no failure of the storage.
+                    Err(s3_client::Error::Rejected { status: StatusCode::RANGE_NOT_SATISFIABLE, .. }) => None,
+                    found => found.map_err(of_storage)?,
+                };
+                found.map(|(bytes, size)| {
                     let sent = format!("bytes {first}-{}/{size}", (first + bytes.len() as u64).saturating_sub(1));
                     (StatusCode::PARTIAL_CONTENT, [(header::CONTENT_RANGE, sent)], hold(bytes)).into_response()
                 })

@@ -10,6 +10,7 @@ use axum::response::Response;
 use backup_catalog::Backup;
 use backup_catalog::api::{JobAccess, Recorded, Snapshot};
 use backup_catalog::choice::{self, Scope, Wanted};
+use backup_catalog::generation;
 use backup_store::{Store, layout};
 use objects::views::PersistentVolumeClaim;
 use objects::volumes::backup::{self, LISTED_MAX, Stored};
@@ -79,15 +80,26 @@ impl Running {
         chosen.cloned().map_err(|error| anyhow!("{name}: {error}"))
     }
 
+    /// Of the repository for a new backup.
+    async fn generation(&self) -> Result<u32> {
+        let backups = self.store.backups(&layout::records_of(&self.repository)).await?.to_vec();
+        Ok(generation::current(&backups, backup::Status::of(&self.claim.value())?.damaged()))
+    }
+
     async fn access(&self) -> Result<JobAccess> {
         let chosen = match &self.job.work {
             Work::Create { source: Source::Backup { claim, id }, .. } => Some(self.choose(claim, id.as_deref()).await?),
             Work::Verify { .. } => Some(self.own_backups().await?.into_iter().next().context("there is no backup")?),
             _ => None,
         };
-        let config = self.store.bucket.get(&format!("{}config", layout::repository(&self.repository))).await;
+        let generation = match &chosen {
+            Some(backup) => backup.generation,
+            None => self.generation().await?,
+        };
+        let name = layout::generation(&self.repository, generation);
+        let config = self.store.bucket.get(&format!("{}config", layout::repository(&name))).await;
         let has_repository = config.context("cannot read the bucket")?.is_some();
-        Ok(JobAccess { password: self.store.key.password(&self.repository), has_repository, chosen })
+        Ok(JobAccess { generation, password: self.store.key.password(&name), has_repository, chosen })
     }
 
     /// A job has one record, so a worker cannot displace earlier backups with many new ones.
@@ -96,12 +108,14 @@ impl Running {
         ensure!(backup::is_id(&snapshot.id), "the snapshot's ID is invalid");
         let mut backups = self.own_backups().await?;
         if !backups.iter().any(|backup| backup.epoch == self.owner.epoch && backup.started_ms == started_ms) {
-            let directory = layout::snapshots(&self.repository);
+            ensure!(snapshot.generation <= self.generation().await?, "the snapshot's repository is not in use");
+            let directory = layout::snapshots(&layout::generation(&self.repository, snapshot.generation));
             let names = self.store.names(&format!("{directory}{}", snapshot.id)).await?;
             let [name] = &names[..] else { anyhow::bail!("the bucket does not have the snapshot {}", snapshot.id) };
             let backup = Backup {
                 id: name.strip_prefix(&directory).unwrap_or(name).into(),
                 repository: self.repository.clone(),
+                generation: snapshot.generation,
                 namespace: self.claim.key.namespace.to_string(),
                 claim: self.claim.key.name.to_string(),
                 claim_uid: self.owner.claim_uid.clone(),
@@ -155,9 +169,11 @@ impl Keeper {
         let running = self.running(node, token, &self.front.store.view()).ok_or_else(withdrawn)?;
         let uid = &running.job.subject.uid;
         let namespace = running.claim.key.namespace.as_str();
-        if let Some(file) = route.strip_prefix("restic/") {
+        if let Some((generation, file)) = route.strip_prefix("restic/").and_then(|rest| rest.split_once('/')) {
+            let generation = generation.parse().map_err(|_| Status::bad_request("the generation is no number"))?;
+            let name = layout::generation(&running.repository, generation);
             let may_add = matches!(running.job.work, Work::Backup { .. });
-            let repository = Repository { store: &running.store, name: &running.repository, may_add };
+            let repository = Repository { store: &running.store, name: &name, may_add };
             return self.gateway.serve(namespace, uid, repository, file, request).await;
         }
         match (request.method().as_str(), route) {

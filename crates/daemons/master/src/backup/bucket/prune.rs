@@ -35,6 +35,8 @@ struct Contents {
     data: Vec<String>,
     /// Nothing that these records may describe is among the others.
     unreadable: Vec<String>,
+    /// The newest generation of each namespace's repository.
+    generations: BTreeMap<String, u32>,
 }
 
 fn retention(view: &View) -> BTreeMap<String, Retention> {
@@ -75,29 +77,52 @@ impl Contents {
         let records = store.backups(layout::CLAIM_RECORDS).await?;
         let damaged =
             BTreeSet::from_iter(records.unreadable.iter().filter_map(|name| layout::repository_of_record(name)));
-        let mut repositories =
-            BTreeSet::from_iter(marks.keys().filter_map(|name| layout::repository_of_snapshot(name)));
+        let marked = marks.keys().filter_map(|name| layout::repository_of_snapshot(name));
+        let mut repositories = BTreeSet::from_iter(marked.map(String::from));
         for (record, backup) in &records.by_name {
+            let newest = self.generations.entry(backup.repository.clone()).or_default();
+            *newest = backup.generation.max(*newest);
             if damaged.contains(backup.repository.as_str()) {
                 continue;
             }
-            repositories.insert(&backup.repository);
+            let repository = layout::generation(&backup.repository, backup.generation);
             self.entries.push(Entry {
                 record: record.clone(),
-                data: format!("{}{}", layout::snapshots(&backup.repository), backup.id),
+                data: format!("{}{}", layout::snapshots(&repository), backup.id),
                 subject: backup.claim_uid.clone(),
                 epoch: backup.epoch,
                 sequence: backup.sequence,
                 time_ms: backup.time_ms,
                 is_consistent: backup.is_consistent,
             });
+            repositories.insert(repository);
         }
-        for repository in repositories.difference(&damaged) {
+        for repository in repositories.iter().filter(|name| !damaged.contains(layout::split_generation(name).0)) {
             self.data.extend(store.names(&layout::snapshots(repository)).await?);
         }
         self.unreadable.extend(records.unreadable);
         Ok(())
     }
+
+    fn is_replaced(&self, repository: &str) -> bool {
+        let (uid, generation) = layout::split_generation(repository);
+        self.generations.get(uid).is_some_and(|newest| *newest > generation)
+    }
+}
+
+/// restic cannot prune a damaged repository, so it stays whole until its last backup has expired.
+async fn delete_if_unused(store: &Store, repository: &str) -> Result<()> {
+    let (uid, generation) = layout::split_generation(repository);
+    let records = store.backups(&layout::records_of(uid)).await?;
+    let is_recorded =
+        !records.unreadable.is_empty() || records.by_name.values().any(|one| one.generation == generation);
+    if is_recorded || !store.names(&layout::snapshots(repository)).await?.is_empty() {
+        return Ok(());
+    }
+    for name in store.names(&layout::repository(repository)).await? {
+        store.bucket.delete(&name).await.with_context(|| format!("cannot delete {name}"))?;
+    }
+    Ok(())
 }
 
 /// The credentials stay on this master, so restic runs here.
@@ -173,7 +198,12 @@ impl Keeper {
         }
         let mut failure = None;
         for repository in memory.unpruned.clone() {
-            match free_data(store, &repository).await {
+            let freed = if contents.is_replaced(&repository) {
+                delete_if_unused(store, &repository).await
+            } else {
+                free_data(store, &repository).await
+            };
+            match freed {
                 Ok(()) => drop(memory.unpruned.remove(&repository)),
                 Err(error) => failure = Some(error),
             }

@@ -7,7 +7,7 @@ use super::{hooks, turns};
 use crate::tasks::{blocking, off_thread};
 use anyhow::{Context, Result, bail};
 use disks::mirror::{Fingerprint, NoMoment};
-use disks::restic::{Data, Gateway, Repository, Sandbox};
+use disks::restic::{Damage, Data, Gateway, Repository, Sandbox};
 use disks::{Children, Reservation};
 use objects::ValueExt;
 use objects::volumes::backup::{BEFORE, IN_CLUSTER};
@@ -209,7 +209,18 @@ impl Attempt {
         Ok(None)
     }
 
+    /// Damage is the result of a verification, and no failure to make one.
     pub(super) async fn download(&mut self, children: &Children) -> Result<()> {
+        match self.read_backup(children).await {
+            Err(error) if error.is::<Damage>() && matches!(self.job.work, Work::Verify { .. }) => {
+                self.outcome.check = Some(Err(format!("{error:#}")));
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    async fn read_backup(&mut self, children: &Children) -> Result<()> {
         let (claim, id, verifies) = match &self.job.work {
             Work::Create { source: Source::Backup { claim, id }, .. } => (claim.clone(), id.as_deref(), false),
             Work::Verify { .. } => (self.claim(), None, true),
