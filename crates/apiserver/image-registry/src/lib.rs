@@ -19,6 +19,7 @@ mod upkeep;
 pub use catalog::Catalog;
 pub use census::Health;
 pub use error::Error;
+pub use oci::Digest;
 pub use replication::{Masters, Member, OwnNames};
 
 use catalog::records::{self, Changes};

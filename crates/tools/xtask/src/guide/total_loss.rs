@@ -47,7 +47,12 @@ pub(super) fn back_up(switch: &Host, hosts: &[Host]) -> Result<Saved> {
     ensure!(printed.contains("Restored shop/data") && printed.contains("ago"), "the commands printed:\n{printed}");
     let next = wait("the restored database", || visit(switch, "10.0.0.1").map(Some))?;
     ensure!(next == n_visits + 1, "the backup had {n_visits} rows, and the next visit is number {next}");
+    // The verification must replace every layer, or the recovery fails.
     hosts[0].run("balsa backup now")?;
+    switch.run(
+        "for layer in s3/bucket/balsa/layers/*; do echo damaged | dd of=$layer bs=1 seek=200 conv=notrunc; done",
+    )?;
+    hosts[0].run("balsa backup verify")?;
     Ok(Saved { key, n_visits: next })
 }
 

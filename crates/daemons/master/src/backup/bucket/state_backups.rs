@@ -4,8 +4,8 @@ use crate::backup::{Keeper, read_all};
 use anyhow::{Context, Result, bail, ensure};
 use backup_catalog::StateBackup;
 use backup_store::{Store, layout};
-use image_registry::{Registry, archive};
-use sha2::{Digest, Sha256};
+use image_registry::{Digest, Registry, archive};
+use sha2::{Digest as _, Sha256};
 use state::View;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -44,29 +44,44 @@ pub(super) fn fetch_layer(store: &Store, runtime: &Handle, digest: &str, data_di
     read().with_context(|| format!("cannot read the image layer {digest} from {name}"))
 }
 
+/// Returns `false` if no reachable master has the layer. This blocks.
+fn save_layer(store: &Store, runtime: &Handle, images: &Arc<Registry>, digest: Digest) -> Result<bool> {
+    let mut pieces = archive::Pieces::of_layers(images, [digest]);
+    let head = pieces.next();
+    if pieces.n_layers() == 0 && head.as_ref().is_none_or(Result::is_ok) {
+        return Ok(false);
+    }
+    let name = store.layer(&digest.to_string());
+    store.upload(runtime, &name, head.into_iter().chain(pieces).map(|piece| Ok(piece?))).map(|_| true)
+}
+
 /// Uploads the layers that the bucket lacks. Returns those that it then has, and the number of the others. This blocks.
 fn save_layers(store: &Store, runtime: &Handle, images: &Arc<Registry>, view: &View) -> Result<(Vec<String>, usize)> {
     let stored = BTreeSet::from_iter(runtime.block_on(store.names(layout::LAYERS))?);
     let mut saved = Vec::new();
     let mut n_missing = 0;
     for digest in archive::layers(view)? {
-        let name = store.layer(&digest.to_string());
-        if !stored.contains(&name) {
-            let mut pieces = archive::Pieces::of_layers(images, [digest]);
-            let head = pieces.next();
-            if pieces.n_layers() == 0 && head.as_ref().is_none_or(Result::is_ok) {
-                n_missing += 1;
-                continue;
-            }
-            store.upload(runtime, &name, head.into_iter().chain(pieces).map(|piece| Ok(piece?)))?;
+        if stored.contains(&store.layer(&digest.to_string())) || save_layer(store, runtime, images, digest)? {
+            saved.push(digest.to_string());
+        } else {
+            n_missing += 1;
         }
-        saved.push(digest.to_string());
     }
     Ok((saved, n_missing))
 }
 
+/// Later backups would share a damaged file, so it is replaced with a master's copy. This blocks.
+fn verify_layer(store: &Store, runtime: &Handle, images: &Arc<Registry>, digest: &str) -> Result<()> {
+    let Err(error) = fetch_layer(store, runtime, digest, None) else { return Ok(()) };
+    tracing::warn!("uploading a layer again: {error:#}");
+    match save_layer(store, runtime, images, digest.parse()?) {
+        Ok(true) => fetch_layer(store, runtime, digest, None),
+        _ => Err(error),
+    }
+}
+
 /// Returns how many layers were read. This blocks.
-fn verify_layers(store: &Store, runtime: &Handle, backup: &StateBackup) -> Result<usize> {
+fn verify_layers(store: &Store, runtime: &Handle, images: &Arc<Registry>, backup: &StateBackup) -> Result<usize> {
     let stored = runtime.block_on(store.bucket.objects(layout::LAYERS, backup_store::OBJECTS_MAX))?;
     let sizes = std::collections::BTreeMap::from_iter(stored.into_iter().map(|object| (object.name, object.bytes)));
     let mut layers = backup.layers.clone();
@@ -79,8 +94,7 @@ fn verify_layers(store: &Store, runtime: &Handle, backup: &StateBackup) -> Resul
         let size = sizes.get(&store.layer(&digest));
         n_bytes += size.with_context(|| format!("the bucket lacks the image layer {digest}"))?;
         if n_read == 0 || n_bytes <= VERIFIED_BYTES_MAX {
-            let remedy = "delete that file, so that the next backup uploads it again";
-            fetch_layer(store, runtime, &digest, None).map_err(|error| anyhow::anyhow!("{error:#}; {remedy}"))?;
+            verify_layer(store, runtime, images, &digest)?;
             n_read += 1;
         }
     }
@@ -132,11 +146,12 @@ impl Keeper {
         let newest = own.max_by_key(|backup| backup.revision).context("the bucket has no backup of the state")?;
         let store = store.clone();
         let scratch = self.dir.0.clone();
+        let images = self.images.clone();
         let runtime = Handle::current();
         let verify = move || {
             let file = fetch(&store, &runtime, &newest, &scratch)?;
             let summary = read_all(BufReader::new(store.key.decrypt(file)?))?;
-            let n_read = verify_layers(&store, &runtime, &newest)?;
+            let n_read = verify_layers(&store, &runtime, &images, &newest)?;
             Ok(format!(
                 "backup {} has {} intact objects, and {n_read} of its {} image layers were read",
                 newest.id(),
