@@ -180,6 +180,11 @@ impl Group {
         self.spawn(name, "worker", &[]);
     }
 
+    pub(crate) fn restart_worker(&self, name: &str) {
+        self.stop(name);
+        self.spawn(name, "worker", &[]);
+    }
+
     pub(crate) fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default()
     }

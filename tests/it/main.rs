@@ -29,6 +29,7 @@ mod network;
 mod ops;
 mod placing;
 mod pods;
+mod recovery;
 mod refusals;
 mod rounds;
 mod scheduling;

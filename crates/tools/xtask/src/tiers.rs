@@ -72,6 +72,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "ops::the_group_changes"),
     ("tests", "ops::two_survivors"),
     ("tests", "placing::"),
+    ("tests", "recovery::"),
     ("tests", "refusals::"),
     ("tests", "rounds::"),
     ("tests", "storage::data_is_kept"),
