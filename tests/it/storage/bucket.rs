@@ -217,6 +217,44 @@ pub(super) fn claims_are_backed_up_and_restored(cluster: &Cluster) {
     a_verification_finds_damage(cluster, &storage);
 }
 
+/// A file system in memory, which is unmounted when this is dropped.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(&self, options: &str) {
+        let mut mount = std::process::Command::new("mount");
+        assert!(mount.args(["-t", "tmpfs", "-o", options, "none"]).arg(&self.0).status().unwrap().success());
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        _ = std::process::Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+pub(super) fn a_bucket_that_fills_during_a_backup_loses_nothing(cluster: &Cluster) {
+    let storage = Storage::rclone(&machine(cluster)).unwrap();
+    let disk = SmallDisk(storage.dir.join("bucket"));
+    disk.mount("size=4m");
+    deploy_on(cluster, "db", "worker-1", json!({}));
+    set_up(cluster, &storage);
+    eventually("the first backup", || assert_eq!(backups(cluster, "db").len(), 1));
+    let first = backups(cluster, "db")[0]["id"].take();
+
+    write_day(cluster, "db", "tuesday");
+    shell(cluster, "db", "head -c 6000000 /dev/urandom > /data/large");
+    assert_contains(&failure(cluster, &["volume", "backup", "db"]), "the storage");
+    assert_eq!(backups(cluster, "db").len(), 1);
+
+    disk.mount("remount,size=64m");
+    cluster.ok(&["volume", "backup", "db"]);
+    cluster.ok(&["backup", "prune"]);
+    cluster.ok(&["backup", "verify"]);
+    cluster.ok(&["volume", "restore", "db", "--backup", first.as_str().unwrap(), "--yes"]);
+    assert_eq!(day(cluster, "db"), "monday");
+}
+
 fn deploy_on(cluster: &Cluster, name: &str, node: &str, mut more: Value) {
     more["metadata"]["annotations"][objects::storage::SELECTED_NODE] = node.into();
     cluster.claim(name, ("local", "16Mi"), more);

@@ -65,6 +65,12 @@ fn data_is_kept_in_one_bucket() {
 }
 
 #[test]
+fn data_is_kept_when_the_bucket_is_full() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_when_the_bucket_is_full", 1, 1) else { return };
+    bucket::a_bucket_that_fills_during_a_backup_loses_nothing(&cluster);
+}
+
+#[test]
 fn data_is_kept_when_hosts_are_lost() {
     let Some(cluster) = crate::workloads::cluster("data_is_kept_when_hosts_are_lost", 1, 3) else { return };
     bucket::the_newest_copy_survives_its_host(&cluster);

@@ -2,7 +2,7 @@
 
 use super::moves::{node_of, store};
 use super::repositories::{back_up, secret};
-use super::{Lab, s3};
+use super::{Lab, bucket, s3};
 use crate::cluster::Cluster;
 use crate::manual::example::Example;
 use crate::workloads::database::{SERVER, load_image, with_postgresql};
@@ -214,6 +214,8 @@ fn a_host_is_retired_under_load() {
     assert!(site.client("pgbench", &["-i", "-s3"]).status.success());
     secret(&cluster, &repository, CLAIM);
     assert_eq!(back_up(&cluster, CLAIM).error, "");
+    let storage = testkit::s3::Storage::rclone(&bucket::machine(&cluster)).unwrap();
+    bucket::set_up(&cluster, &storage);
 
     let (rows, requests) = site.under_load(|| {
         site.follow("Retire a host", &node);
@@ -235,6 +237,7 @@ fn a_host_is_retired_under_load() {
     site.until_stopped(&node);
     let status = back_up(&cluster, CLAIM);
     assert_eq!((status.error.as_str(), status.backups.len()), ("", 2), "the backups continue");
+    assert_contains(&cluster.ok(&["backup", "now"]), &storage.url);
 }
 
 #[test]

@@ -223,6 +223,28 @@ impl Gateway {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_job_cannot_delete_or_replace_a_file() {
+        let destination = trust::Destination { url: "http://127.0.0.1:1/bucket".into(), ..Default::default() };
+        let store = Store::new(destination, backup_store::RecoveryKey::generate()).unwrap();
+        let status = async |may_add, method: &str, path: &str| {
+            let request = Request::builder().method(method).body("other contents".into()).unwrap();
+            let repository = Repository { store: &store, name: "uid", may_add };
+            Gateway::default().serve("default", "job", repository, path, request).await.unwrap_err().code
+        };
+        let id = "ab".repeat(32);
+        for directory in DIRECTORIES {
+            let path = format!("{directory}/{id}");
+            assert_eq!(status(false, "DELETE", &path).await, 403);
+            assert_eq!(status(false, "POST", &path).await, 403);
+            assert_eq!(status(true, "POST", &path).await, 400);
+            if directory != "locks" {
+                assert_eq!(status(true, "DELETE", &path).await, 403);
+            }
+        }
+        assert_eq!(status(true, "DELETE", "config").await, 403);
+    }
+
     #[test]
     fn a_path_stays_in_its_repository() {
         let id = "ab".repeat(32);
