@@ -216,7 +216,7 @@ impl<'a> Needs<'a> {
             let volume = storage.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
             let volume = volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?;
             if volume.is_held {
-                return Err(problem("is being moved to another node"));
+                return Err(problem("is being moved or restored"));
             }
             self.bound.push(volume);
             return Ok(());

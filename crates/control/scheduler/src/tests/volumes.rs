@@ -70,7 +70,7 @@ fn a_pod_waits_while_its_volume_is_held() {
     let mut world = world("d", &["p"]);
     let claim = json!({"metadata": {"name": "p", "namespace": "default"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
     world.put(registry::PERSISTENT_VOLUME_CLAIM, claim);
-    for (mark, expected) in [(COPYING, "p -> "), (HELD, "is being moved to another node")] {
+    for (mark, expected) in [(COPYING, "p -> "), (HELD, "is being moved or restored")] {
         world.put(registry::PERSISTENT_VOLUME, json!({"metadata": {"name": "v", "annotations": {MOVING: mark}}}));
         assert_placed(&world, &[expected]);
     }

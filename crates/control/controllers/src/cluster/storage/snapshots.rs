@@ -51,7 +51,7 @@ fn node_of_source(content: VolumeSnapshotContent, view: &View) -> Result<String,
     // A built-in volume has its handle as its name.
     let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.spec().source().volume_handle()));
     if volume.is_some_and(|volume| objects::volumes::moves::is_held(volume.view())) {
-        return Err("the volume is being moved to another node".into());
+        return Err("the volume is being moved or restored".into());
     }
     let node = volume.and_then(|volume| volume.value().annotation(SELECTED_NODE).map(String::from));
     node.ok_or_else(|| format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}"))
