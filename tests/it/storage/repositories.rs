@@ -226,6 +226,8 @@ pub(super) fn the_second_hook_waits_for_that_of_a_killed_worker(cluster: &Cluste
     eventually("both hooks", || log().lines().count() >= 3);
     assert_eq!(log(), "start\nlock\nunlock\n");
     cluster.remove(&["pod,pvc", "hooked"]);
+    // The withdrawn job keeps its turn to create a repository for 150 s, and one in 256 other repositories shares that Lease.
+    cluster.kubectl(&["-n", "kube-system", "delete", "lease", "-l", "balsa.dev/namespace"], "");
 }
 
 /// The server is a pod on the other worker, which relays to `store`.
