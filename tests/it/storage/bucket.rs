@@ -124,6 +124,16 @@ fn a_new_claim_deletes_nothing_of_the_old_one(cluster: &Cluster, storage: &Stora
     cluster.ok(&["volume", "restore", "db", "--backup", old, "--discard-replaced", "--yes"]);
 }
 
+fn a_moved_claim_keeps_its_backups(cluster: &Cluster) {
+    let before = backups(cluster, "files")[0]["id"].take();
+    let is_on_first = cluster.json(&["volume", "list"])["items"][2]["node"] == "worker-1";
+    cluster.ok(&["volume", "move", "files", "--to", if is_on_first { "worker-2" } else { "worker-1" }]);
+    cluster.ok(&["volume", "backup", "files"]);
+    cluster.ok(&["backup", "prune"]);
+    let after = backups(cluster, "files");
+    assert!(after[1]["id"] == before && after[1]["lineage"] == after[0]["lineage"], "{after:?}");
+}
+
 fn a_tenant_reads_only_its_own_backups(cluster: &Cluster) {
     cluster.kubectl(&["create", "namespace", "other"], "");
     cluster.kubectl(&["-n", "other", "create", "rolebinding", "eve", "--clusterrole=admin", "--user=eve"], "");
@@ -205,7 +215,7 @@ pub(super) fn claims_are_backed_up_and_restored(cluster: &Cluster) {
     a_new_claim_deletes_nothing_of_the_old_one(cluster, &storage);
     a_tenant_reads_only_its_own_backups(cluster);
 
-    cluster.ok(&["volume", "backup", "files"]);
+    a_moved_claim_keeps_its_backups(cluster);
     cluster.remove(&["deployment,pvc", "files"]);
     deploy(cluster, "files");
     eventually("a pod", || assert_contains(&cluster.kubectl(&["get", "pods"], ""), "Pending"));

@@ -10,6 +10,8 @@ const STATE: &str = "state";
 enum Planted {
     /// A new claim with the same name continues the series.
     SeriesByName,
+    /// A claim that has moved starts another series.
+    SeriesByNode,
     /// A restored cluster takes the original's backups for its own.
     IgnoredEpoch,
     OneClock,
@@ -17,11 +19,13 @@ enum Planted {
     InconsistentCounts,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Cluster {
     epoch: u64,
     /// The UID of each claim, by its name.
     claims: BTreeMap<u64, String>,
+    /// The node of each claim that has moved, by its UID.
+    nodes: BTreeMap<String, u64>,
     marks: Marks,
     skew_ms: i64,
 }
@@ -49,8 +53,12 @@ impl World {
         (self.rng.next_u64() % n as u64) as usize
     }
 
-    fn subject(&self, name: u64, uid: &str) -> String {
-        if self.planted == Some(Planted::SeriesByName) && uid != STATE { name.to_string() } else { uid.into() }
+    fn subject(&self, at: usize, name: u64, uid: &str) -> String {
+        match self.planted {
+            Some(Planted::SeriesByName) if uid != STATE => name.to_string(),
+            Some(Planted::SeriesByNode) if let Some(node) = self.clusters[at].nodes.get(uid) => format!("{uid}/{node}"),
+            _ => uid.into(),
+        }
     }
 
     fn back_up(&mut self, at: usize, name: u64, uid: String) {
@@ -62,7 +70,7 @@ impl World {
         let entry = Entry {
             record: format!("record/{}/{uid}", self.n_events),
             data,
-            subject: self.subject(name, &uid),
+            subject: self.subject(at, name, &uid),
             epoch: self.clusters[at].epoch,
             sequence: self.n_events,
             time_ms: self.now_ms + self.clusters[at].skew_ms,
@@ -82,7 +90,7 @@ impl World {
                 entry.epoch = cluster.epoch;
             }
         }
-        let subjects = cluster.claims.iter().map(|(name, uid)| self.subject(*name, uid)).chain([STATE.into()]);
+        let subjects = cluster.claims.iter().map(|(name, uid)| self.subject(at, *name, uid)).chain([STATE.into()]);
         let now_ms = self.now_ms + cluster.skew_ms;
         let mut plan = plan(&Facts {
             epoch: cluster.epoch,
@@ -115,7 +123,7 @@ impl World {
         }
         let at = self.draw(self.clusters.len());
         let name = self.draw(3) as u64;
-        match self.draw(16) {
+        match self.draw(17) {
             0 | 1 => drop(self.clusters[at].claims.insert(name, format!("claim-{}", self.n_events))),
             2 => drop(self.clusters[at].claims.remove(&name)),
             3 if self.clusters.len() < 3 => {
@@ -124,6 +132,9 @@ impl World {
             4 if self.clusters.len() > 1 => drop(self.clusters.remove(at)),
             5 => self.clusters[at].skew_ms = [0, 400 * DAY_MS, -400 * DAY_MS][self.draw(3)],
             6..=10 => self.prune(at),
+            11 if let Some(uid) = self.clusters[at].claims.get(&name).cloned() => {
+                self.clusters[at].nodes.insert(uid, self.n_events);
+            }
             _ => self.clusters[at].claims.get(&name).cloned().into_iter().for_each(|uid| self.back_up(at, name, uid)),
         }
     }
@@ -141,7 +152,7 @@ impl World {
 }
 
 fn run(seed: u64, planted: Option<Planted>) -> Result<World, &'static str> {
-    let first = Cluster { epoch: 1, claims: BTreeMap::new(), marks: Marks::new(), skew_ms: 0 };
+    let first = Cluster { epoch: 1, ..Cluster::default() };
     let mut world = World {
         rng: Rng::new(seed),
         planted,
@@ -169,7 +180,7 @@ fn no_history_loses_the_last_backup_of_data_within_its_retention() {
 fn everything_else_expires() {
     let mut world = run(1, None).unwrap();
     let newest = world.clusters.pop().unwrap();
-    world.clusters = vec![Cluster { claims: BTreeMap::new(), skew_ms: 0, epoch: u64::MAX, marks: newest.marks }];
+    world.clusters = vec![Cluster { epoch: u64::MAX, marks: newest.marks, ..Cluster::default() }];
     world.n_events += 1;
     world.back_up(0, 0, STATE.into());
     for _ in 0..40 {
@@ -182,7 +193,7 @@ fn everything_else_expires() {
 #[test]
 fn planted_faults_are_found() {
     use Planted::*;
-    for planted in [SeriesByName, IgnoredEpoch, OneClock, DataBeforeRecord, InconsistentCounts] {
+    for planted in [SeriesByName, SeriesByNode, IgnoredEpoch, OneClock, DataBeforeRecord, InconsistentCounts] {
         assert!((0..40).any(|seed| run(seed, Some(planted)).is_err()), "{planted:?}");
     }
 }
