@@ -1,4 +1,4 @@
-//! What a worker may do in the bucket while it has a job: use one repository, and record one backup.
+//! What a worker may do in the bucket while it has a job: use one namespace's repositories, and record one backup.
 
 use super::catalog::repository_of;
 use super::gateway::Repository;
