@@ -1,15 +1,16 @@
 //! Copies one entry of a directory: its contents, and its metadata.
 
-use super::{Pass, Seen};
+use super::Seen;
+use super::pass::Copier;
 use crate::transfer::tree::{ATTRIBUTE_BYTES_MAX, is_copied};
 use anyhow::Result;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, SeekFrom, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Two of these fit into the CPU's cache.
@@ -73,22 +74,28 @@ fn update_range(
     copy: &File,
     range: std::ops::Range<u64>,
     has_contents: bool,
-    pass: &mut Pass,
+    copier: &mut Copier,
 ) -> Result<()> {
     for offset in range.clone().step_by(CHUNK_BYTES) {
-        let [new, old] = &mut pass.buffers;
+        let [new, old] = &mut copier.buffers;
         let n_bytes = (range.end - offset).min(CHUNK_BYTES as u64) as usize;
         let new = read_at(source, &mut new[..n_bytes], offset)?;
         let differs = !has_contents || read_at(copy, &mut old[..new.len()], offset)? != new;
         if differs {
             copy.write_all_at(new, offset)?;
         }
-        pass.account(if differs { n_bytes as u64 } else { 0 })?;
+        copier.account(if differs { n_bytes as u64 } else { 0 })?;
     }
     Ok(())
 }
 
-fn copy_contents(source: &File, meta: &Metadata, copy: &File, mut has_contents: bool, pass: &mut Pass) -> Result<()> {
+fn copy_contents(
+    source: &File,
+    meta: &Metadata,
+    copy: &File,
+    mut has_contents: bool,
+    copier: &mut Copier,
+) -> Result<()> {
     let size = meta.size();
     // A clone cannot end inside the copy's last block.
     if has_contents && copy.metadata()?.size() > size {
@@ -98,7 +105,7 @@ fn copy_contents(source: &File, meta: &Metadata, copy: &File, mut has_contents: 
         return Ok(());
     }
     if meta.blocks().saturating_mul(512) >= size {
-        return update_range(source, copy, 0..size, has_contents, pass);
+        return update_range(source, copy, 0..size, has_contents, copier);
     }
     // The holes are skipped, so nothing old may be there.
     if std::mem::take(&mut has_contents) {
@@ -113,7 +120,7 @@ fn copy_contents(source: &File, meta: &Metadata, copy: &File, mut has_contents: 
             extent => extent.map_err(io::Error::from)?,
         };
         end = extent.end.max(end + 1);
-        update_range(source, copy, extent, false, pass)?;
+        update_range(source, copy, extent, false, copier)?;
     }
     Ok(copy.set_len(size)?)
 }
@@ -126,6 +133,11 @@ fn attribute_names(path: &Path, buffer: &mut [u8]) -> io::Result<Vec<Vec<u8>>> {
     Ok(buffer[..size].split(|byte| *byte == 0).filter(|name| is_copied(name)).map(Vec::from).collect())
 }
 
+/// Most files have no attributes, and this is several times faster than listing them by a path.
+fn may_have_attributes(file: &File) -> bool {
+    rustix::fs::flistxattr_query(file) != Ok(0)
+}
+
 impl Place<'_> {
     fn source(&self) -> PathBuf {
         inside(self.from, self.name)
@@ -133,6 +145,12 @@ impl Place<'_> {
 
     pub(super) fn copy(&self) -> PathBuf {
         inside(self.to, self.name)
+    }
+
+    fn open_copy(&self, exists: bool) -> io::Result<File> {
+        let mut flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        flags.set(OFlags::CREATE | OFlags::EXCL, !exists);
+        Ok(rustix::fs::openat(self.to, self.name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
     pub(super) fn remove_copy(&self) -> io::Result<()> {
@@ -170,11 +188,20 @@ impl Place<'_> {
     }
 
     /// In this order, because a new owner clears the capabilities and the set-ID bits.
-    pub(super) fn copy_metadata(&self, meta: &Metadata, buffers: &mut [Vec<u8>; 2]) -> io::Result<()> {
-        std::os::unix::fs::lchown(self.copy(), Some(meta.uid()), Some(meta.gid()))?;
-        self.copy_attributes(buffers)?;
+    pub(super) fn copy_metadata(
+        &self,
+        meta: &Metadata,
+        with_attributes: bool,
+        buffers: &mut [Vec<u8>; 2],
+    ) -> io::Result<()> {
+        let owner = Some(Uid::from_raw_unchecked(meta.uid()));
+        let group = Some(Gid::from_raw_unchecked(meta.gid()));
+        rustix::fs::chownat(self.to, self.name, owner, group, AtFlags::SYMLINK_NOFOLLOW)?;
+        if with_attributes {
+            self.copy_attributes(buffers)?;
+        }
         if !meta.is_symlink() {
-            std::fs::set_permissions(self.copy(), Permissions::from_mode(meta.mode()))?;
+            rustix::fs::chmodat(self.to, self.name, Mode::from_raw_mode(meta.mode()), AtFlags::empty())?;
         }
         let modified = Timespec { tv_sec: meta.mtime(), tv_nsec: meta.mtime_nsec() };
         let times = Timestamps { last_access: modified, last_modification: modified };
@@ -192,22 +219,24 @@ impl Place<'_> {
     }
 
     /// Copies anything but a directory. `None` if it has vanished, and then it has no copy.
-    pub(super) fn copy_entry(&self, listed: &Metadata, exists: bool, pass: &mut Pass) -> Result<Option<Seen>> {
+    pub(super) fn copy_entry(&self, listed: &Metadata, exists: bool, copier: &mut Copier) -> Result<Option<Seen>> {
         let pinned = self.pin(listed)?;
         if exists && !(pinned.is_some() && listed.is_file()) {
             self.remove_copy()?;
         }
         let Some((pinned, meta)) = pinned else { return Ok(None) };
-        let seen = pass.seen(&meta);
+        let seen = copier.pass.seen(&meta);
+        let mut with_attributes = true;
         if meta.is_file() {
             // A lease would block this call.
             let flags = nix::libc::O_NONBLOCK | nix::libc::O_NOATIME;
             let source = File::options().read(true).custom_flags(flags).open(path_of(&pinned))?;
-            if seen.proof.is_some() && pass.deadline.is_none() {
+            if seen.proof.is_some() && copier.pass.deadline.is_none() {
                 write_back(&source)?;
             }
-            let copy = File::options().read(true).write(true).create_new(!exists).mode(0o600).open(self.copy())?;
-            copy_contents(&source, &meta, &copy, exists, pass)?;
+            let copy = self.open_copy(exists)?;
+            copy_contents(&source, &meta, &copy, exists, copier)?;
+            with_attributes = may_have_attributes(&source) || may_have_attributes(&copy);
         } else if meta.is_symlink() {
             let target = rustix::fs::readlinkat(&pinned, "", Vec::new()).map_err(io::Error::from)?;
             rustix::fs::symlinkat(target, self.to, self.name).map_err(io::Error::from)?;
@@ -215,7 +244,7 @@ impl Place<'_> {
             let kind = FileType::from_raw_mode(meta.mode());
             rustix::fs::mknodat(self.to, self.name, kind, Mode::empty(), meta.rdev()).map_err(io::Error::from)?;
         }
-        self.copy_metadata(&meta, &mut pass.buffers)?;
+        self.copy_metadata(&meta, with_attributes, &mut copier.buffers)?;
         Ok(Some(seen))
     }
 }

@@ -104,6 +104,19 @@ fn a_pass_skips_only_files_that_are_proven_unchanged() {
 }
 
 #[test]
+fn a_file_with_names_in_many_directories_is_copied_once() {
+    let mut trees = Trees::new("mkdir 0; echo 1 > 0/f; for n in $(seq 40); do mkdir $n; ln 0/f $n/f; done");
+    std::thread::sleep(RECENT + Duration::from_secs(1));
+    trees.check("the first pass");
+    // Each name has the proof, so no pass reads the file again, whichever name it reaches first.
+    let listed = trees.mirror.directories.values().filter_map(|(_, listing)| listing.get(std::ffi::OsStr::new("f")));
+    let n_proven = listed.filter(|seen| seen.proof.is_some()).count();
+    assert_eq!(n_proven, if trees.mirror.has_reliable_times { 41 } else { 0 });
+    trees.run("echo 2 >> 7/f; rm 0/f");
+    trees.check("a write through one name");
+}
+
+#[test]
 fn a_tree_that_changes_during_the_passes_leads_nowhere_else() {
     let mut trees = Trees::new(TREE);
     let outside = trees.directory.path().join("outside");
