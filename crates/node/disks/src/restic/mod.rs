@@ -136,6 +136,10 @@ impl Repository {
         Ok(Repository { environment: settings, ca_bundle, route, sandbox, owner, may_have_lock: false.into() })
     }
 
+    pub fn is_of_cluster(&self) -> bool {
+        matches!(self.route, Route::Masters(_))
+    }
+
     /// Runs a command that takes a lock, and repeats it while another process has one. restic before 0.16 cannot wait.
     async fn run_locked(&self, call: Call<'_>, wait_max: Duration, children: &Children) -> Result<Ran> {
         let started = Instant::now();

@@ -1,17 +1,18 @@
 //! `cargo xtask bench backup`: the pause of a pod whose volume is backed up, and the rate beside plain restic.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use testkit::dev::{Dev, output};
 use testkit::s3::{CREDENTIALS, Storage};
 
 const ROUNDS: usize = 3;
 const PAUSE_MAX_S: f64 = 2.0;
 const RATIO_MIN: f64 = 0.8;
+const CLEANUP_MAX: Duration = Duration::from_secs(300);
 const IMAGE: &str = "registry.local/busybox:1";
 /// Writes to the volume ten times a second, and logs the uptime, in which a pause is a gap.
 const WRITER: &str = "trap exit TERM; while sleep 0.1; do cat /proc/uptime >> /data/uptimes; done";
@@ -22,6 +23,8 @@ struct Round {
     pause_s: f64,
     own_s: f64,
     restic_s: f64,
+    /// From the result until the worker has deleted its copy.
+    cleanup_s: f64,
 }
 
 /// Returns the volume's directory.
@@ -57,6 +60,18 @@ fn longest_gap_s(volume: &Path) -> Result<f64> {
     Ok(uptimes.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max))
 }
 
+/// Returns how long that took.
+fn wait_for_cleanup(volume: &Path) -> Result<f64> {
+    let started = Instant::now();
+    let store = volume.parent().context("the volume has no directory")?;
+    let is_copy = |entry: std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"backup-");
+    while store.read_dir()?.flatten().any(is_copy) {
+        ensure!(started.elapsed() < CLEANUP_MAX, "the worker has not deleted its copy of the volume");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(started.elapsed().as_secs_f64())
+}
+
 fn seconds(work: impl FnOnce() -> Result<String>) -> Result<f64> {
     let started = Instant::now();
     work().map(|_| started.elapsed().as_secs_f64())
@@ -89,8 +104,9 @@ fn measure(dev: &Dev, balsa: &Path) -> Result<Vec<Vec<Round>>> {
             std::fs::write(volume.join("uptimes"), "")?;
             let own_s = seconds(|| dev.run(&["volume", "backup", &name]))?;
             let pause_s = longest_gap_s(&volume)?;
+            let cleanup_s = wait_for_cleanup(&volume)?;
             eprintln!("{shape}: pause {pause_s:.2} s, backup {own_s:.1} s, plain restic {restic_s:.1} s");
-            Ok(Round { pause_s, own_s, restic_s })
+            Ok(Round { pause_s, own_s, restic_s, cleanup_s })
         };
         all.push((0..ROUNDS).map(round).collect::<Result<_>>()?);
     }
@@ -115,6 +131,7 @@ pub(crate) fn bench(balsa: &Path) -> Result<()> {
         println!(
             "{shape:14} {own_s:.1} s, plain restic {restic_s:.1} s, ratio {ratio:.2} (target: at least {RATIO_MIN})"
         );
+        println!("{shape:14} the copy is deleted {:.1} s after the result", median(|one| one.cleanup_s));
         is_missed |= pause_s > PAUSE_MAX_S || ratio < RATIO_MIN;
     }
     if is_missed {

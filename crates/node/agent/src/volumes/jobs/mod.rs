@@ -27,7 +27,7 @@ use stdx::contain::{self, Unit};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use volume_protocol::{Error, Job, Outcome, Request, Work};
+use volume_protocol::{Error, Job, Request, Work};
 
 const RETRY: Backoff = Backoff::new(1_000, 30_000);
 /// Also how soon a job notices that it was withdrawn while the worker had no session.
@@ -83,7 +83,7 @@ async fn until_withdrawn(state: &State, job: &Job, progress: &watch::Sender<u8>)
 }
 
 /// `None` if the job was withdrawn. Its steps are never dropped: they end their own processes.
-async fn attempt(state: &Arc<State>, job: &Job) -> Option<Result<Outcome, String>> {
+async fn attempt(state: &Arc<State>, job: &Job) -> Option<work::Ended> {
     let (cancel, progress) = (Cancel::default(), watch::Sender::new(0));
     let mut running = Box::pin(work::run(state.clone(), job.clone(), cancel.clone(), progress.clone()));
     tokio::select! {
@@ -97,11 +97,14 @@ async fn attempt(state: &Arc<State>, job: &Job) -> Option<Result<Outcome, String
 
 async fn attend(state: Arc<State>, job: Job) {
     for n_failures in 1.. {
-        let Some(result) = attempt(&state, &job).await else { break };
+        let Some(work::Ended { result, spent_copy }) = attempt(&state, &job).await else { break };
         while let Err(Error::Unavailable(_)) =
             crate::volumes::calls::about_job(&state, &job, Request::Finished(result.clone())).await
         {
             tokio::time::sleep(RESTART_AFTER).await;
+        }
+        if let Some(copy) = spent_copy {
+            copy.remove().await;
         }
         // The masters start the next attempt at a backup or a transfer.
         if result.is_ok()

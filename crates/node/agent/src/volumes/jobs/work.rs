@@ -34,6 +34,21 @@ pub(super) enum Scratch {
     Sized(Volume),
 }
 
+/// The copy that a finished backup has read. Deleting many files can take longer than their backup, so the result is
+/// reported first. If this is dropped, the sweep deletes the copy.
+pub(super) struct SpentCopy {
+    store: Store,
+    handle: String,
+    /// The namespace's next backup may need the space.
+    _turn: Option<Turn>,
+}
+
+/// The result of an attempt.
+pub(super) struct Ended {
+    pub(super) result: Result<Outcome, String>,
+    pub(super) spent_copy: Option<SpentCopy>,
+}
+
 pub(super) struct Attempt {
     pub(super) state: Arc<State>,
     pub(super) job: Job,
@@ -57,6 +72,21 @@ pub(super) struct Attempt {
     pub(super) moment: Option<Moment>,
     /// Why that backup has no copy.
     pub(super) no_moment: Option<NoMoment>,
+    has_spent_copy: bool,
+}
+
+impl SpentCopy {
+    pub(super) async fn remove(self) {
+        if let Err(error) = self.store.remove_scratch(&self.handle).await {
+            tracing::warn!("cannot delete the copy of a backup: {error:#}");
+        }
+    }
+}
+
+impl From<Result<Outcome, String>> for Ended {
+    fn from(result: Result<Outcome, String>) -> Ended {
+        Ended { result, spent_copy: None }
+    }
 }
 
 pub(super) fn restic_root(data: &Path) -> PathBuf {
@@ -101,19 +131,16 @@ fn operation(job: &Job) -> Operation {
 }
 
 /// `None` if a master has said that the job is withdrawn.
-pub(super) async fn run(
-    state: Arc<State>,
-    job: Job,
-    cancel: Cancel,
-    progress: watch::Sender<u8>,
-) -> Option<Result<Outcome, String>> {
+pub(super) async fn run(state: Arc<State>, job: Job, cancel: Cancel, progress: watch::Sender<u8>) -> Option<Ended> {
     let recovered = sweep::recover(&state, &job.subject.uid).await;
     let journal = match recovered.and_then(|()| Journal::new(&state.options.dir, &job.subject.uid)) {
         Ok(journal) => journal,
-        Err(error) => return Some(Err(format!("{error:#}"))),
+        Err(error) => return Some(Err(format!("{error:#}")).into()),
     };
     if let Work::Send(details) | Work::Receive(details) = job.work.clone() {
-        return transfer::run(transfer::Shared::new(state, job, details, cancel), journal, progress).await;
+        return transfer::run(transfer::Shared::new(state, job, details, cancel), journal, progress)
+            .await
+            .map(Ended::from);
     }
     let operation = operation(&job);
     let store = Store::in_data_dir(&state.options.dir);
@@ -137,6 +164,7 @@ pub(super) async fn run(
         companions: Vec::new(),
         moment: None,
         no_moment: None,
+        has_spent_copy: false,
     };
     let mut result = attempt.run(operation).await;
     if result.is_err() && attempt.can_read_without_copy() {
@@ -156,10 +184,15 @@ pub(super) async fn run(
                 };
                 attempt.outcome.warning += &format!("{what}: {}. ", warning.why);
             }
-            Some(Ok(attempt.outcome))
+            let spent_copy = attempt.has_spent_copy.then(|| SpentCopy {
+                store: attempt.store,
+                handle: scratch_handle(&attempt.job),
+                _turn: attempt.turn,
+            });
+            Some(Ended { result: Ok(attempt.outcome), spent_copy })
         }
         Err(_) if attempt.is_withdrawn => None,
-        Err(failure) => Some(Err(failure.why)),
+        Err(failure) => Some(Err(failure.why).into()),
     }
 }
 
@@ -256,8 +289,14 @@ impl Attempt {
             Step::Copy => earlier(self.copying.as_ref())?.copy(&state, &children).await?,
             Step::Thaw => self.thaw().await?,
             Step::RunAfterHooks => hooks::run_after(&state, &self.job.subject.uid).await?,
-            Step::Upload => self.upload(&children).await?,
+            Step::Upload => {
+                self.upload(&children).await?;
+                // A worker prunes and checks only the repository of a Secret. That can take hours, so its copy goes first.
+                self.has_spent_copy =
+                    self.has_copy() && self.repository.as_ref().is_some_and(Repository::is_of_cluster);
+            }
             Step::ReleaseMount => mounted::release(&state, &self.job.subject.uid),
+            Step::RemoveScratch if self.has_spent_copy => {}
             Step::RemoveScratch => {
                 // This unlocks the source of a copy that has not started.
                 self.copying.take_if(|copying| !copying.may_be_frozen());
