@@ -192,7 +192,10 @@ impl Bucket {
             // Some stores require the length of an empty body, and a bucket with object lock requires a checksum.
             request = request.header(header::CONTENT_LENGTH, body.len());
             if !body.is_empty() {
-                request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(&body)));
+                let hashed = body.clone();
+                let digest = tokio::task::spawn_blocking(move || Md5::digest(&hashed)).await;
+                let digest = digest.map_err(|error| Error::File(error.into()))?;
+                request = request.header("content-md5", BASE64_STANDARD.encode(digest));
             }
         }
         let request = request.method(method).body(body).map_err(|_| Error::Url)?;
