@@ -20,7 +20,7 @@ fn claim_spec(size: &str) -> Value {
 fn with_volumes() -> Cluster {
     let mut cluster = Cluster::new();
     for (name, capabilities) in
-        [("a", volume_moves::CAPABILITY), ("b", volume_moves::CAPABILITY), ("old", "volume-jobs")]
+        [("a", "volume-moves,verified-transfers"), ("b", "volume-moves,verified-transfers"), ("old", "volume-jobs")]
     {
         let metadata = json!({"name": name, "annotations": {"balsa.dev/capabilities": capabilities}});
         cluster.object(&request(Verb::Create, "nodes", "", json!({"metadata": metadata})));
@@ -155,6 +155,7 @@ fn a_claim_template_can_only_grow_and_only_if_its_class_allows_it() {
     assert_eq!([change(&mut cluster, "data", "2048Mi"), change(&mut cluster, "data", "3Gi")], ["", ""]);
     let set = cluster.object(&request(Verb::Get, "statefulsets", "s", Value::Null));
     assert_eq!(set.annotation(objects::kinds::claim_templates::GROWN), Some("data"));
+    assert_eq!(change(&mut cluster, "data", "2Gi"), "", "a rollback has the earlier size");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The update of a StatefulSet's `volumeClaimTemplates`. Only the storage request can change, and it can only grow.
+//! The update of a StatefulSet's `volumeClaimTemplates`. Only the storage request can change. It can shrink only after it has
+//! grown, so that a rollback works. The claims then keep their size.
 //!
 //! Kubernetes rejects every change.
 
@@ -41,8 +42,9 @@ pub(super) fn validate_update(new: StatefulSet, old: StatefulSet, errors: &mut F
         return errors.forbidden(PATH, &why);
     }
     let pairs = new.spec().volume_claim_templates().iter().zip(old.spec().volume_claim_templates());
+    let has_grown = |name: &str| grown_templates(old).any(|grown| grown == name);
     for (position, (new, old)) in pairs.enumerate() {
-        if requested_bytes(new) < requested_bytes(old) {
+        if requested_bytes(new) < requested_bytes(old) && !has_grown(old.name()) {
             let why = format!("a volume cannot shrink; to give new claims a smaller size, {RECREATE}");
             errors.forbidden(request_path(position), &why);
         }
