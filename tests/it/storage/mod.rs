@@ -5,6 +5,7 @@ mod bucket;
 mod consistency;
 mod csi;
 mod driver;
+mod full_volumes;
 mod interruptions;
 mod move_interruptions;
 mod moves;

@@ -4,7 +4,7 @@ use disks::transfer::{Description, Link, Place, Sandbox, Source, Target, Wire};
 use disks::{Children, Store};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use stdx::Rng;
 /// A file counts as unchanged only if it is older than this.
 const AGING: Duration = Duration::from_millis(3_100);
 
-struct Transfer {
-    roots: [PathBuf; 2],
+pub(super) struct Transfer {
+    pub(super) roots: [PathBuf; 2],
     source: (Source, Link),
     target: (Target, Link),
     /// What the source has sent.
@@ -24,7 +24,7 @@ struct Transfer {
     stores: [Store; 2],
 }
 
-fn shell(directory: &Path, script: &str) -> String {
+pub(super) fn shell(directory: &Path, script: &str) -> String {
     let output = Command::new("bash").args(["-ec", script]).current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into()
@@ -66,7 +66,7 @@ fn connect(n_bytes: Arc<AtomicU64>) -> [Link; 2] {
 }
 
 /// `None` without root. The directories `a` and `b` in it are the data directories of the two ends.
-fn site(test: &str) -> Option<tempfile::TempDir> {
+pub(super) fn site(test: &str) -> Option<tempfile::TempDir> {
     if !nix::unistd::geteuid().is_root() || !Path::new("/usr/bin/rsync").exists() {
         testkit::skip(test, "needs root and rsync");
         return None;
@@ -77,7 +77,7 @@ fn site(test: &str) -> Option<tempfile::TempDir> {
 }
 
 impl Transfer {
-    async fn open(site: &Path) -> Transfer {
+    pub(super) async fn open(site: &Path) -> Transfer {
         let (stores, n_bytes) =
             (["a", "b"].map(|name| Store::in_data_dir(&site.join(name))), Arc::<AtomicU64>::default());
         let sandbox = |end: &str| Sandbox {
@@ -99,14 +99,18 @@ impl Transfer {
     }
 
     /// Returns the bytes that were sent.
-    async fn pass(&mut self, is_last: bool) -> u64 {
+    pub(super) async fn pass(&mut self, is_last: bool) -> u64 {
+        self.try_pass(is_last).await.unwrap()
+    }
+
+    pub(super) async fn try_pass(&mut self, is_last: bool) -> Result<u64, String> {
         let ((source, to_target), (target, to_source)) = (&mut self.source, &mut self.target);
         let receiving = async {
             let pass = target.next_pass(to_source).await?;
             target.receive_pass(to_source, pass, &|_| ()).await
         };
-        tokio::try_join!(source.send_pass(to_target, is_last), receiving).unwrap();
-        self.n_bytes.swap(0, Ordering::Relaxed)
+        tokio::try_join!(source.send_pass(to_target, is_last), receiving).map_err(|error| format!("{error:#}"))?;
+        Ok(self.n_bytes.swap(0, Ordering::Relaxed))
     }
 
     async fn verify(&mut self) -> Result<(), String> {
@@ -115,13 +119,13 @@ impl Transfer {
         verified.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn close(self) {
+    pub(super) async fn close(self) {
         self.source.0.close().await.unwrap();
         self.target.0.close(place(&self.stores[1])).await.unwrap();
     }
 
-    async fn finish(mut self, case: &str) {
-        self.pass(true).await;
+    pub(super) async fn finish(mut self, case: &str) {
+        self.try_pass(true).await.unwrap_or_else(|why| panic!("{case}: {why}"));
         let ([source, target], verified) = (self.roots.each_ref().map(|root| describe(root)), self.verify().await);
         self.close().await;
         let differences = Vec::from_iter(
@@ -153,6 +157,7 @@ pub(super) const ODD_FILES: &str = r#"
     chown 1234:4321 first 'a b' && chown -h 7:8 absolute; chmod 6755 first; chmod 1777 'a b/sticky'; chmod 0 empty
     echo x > 'a b/sticky/theirs'; chown 55 'a b/sticky/theirs'; chmod 444 twin
     setfacl -m u:77:rw,g:88:r large; setfacl -d -m u:77:rx one
+    setfattr -n 'user.rsync.%stat' -v '100644 0,0 5:5' twin
     setfattr -n user.short -v 1 rewritten; setfattr -n user.long -v "$(seq 200)" large; setfattr -n trusted.overlay.opaque -v y two
     setfattr -n security.capability -v 0x0100000200200000000000000000000000000000 rewritten"#;
 
@@ -166,21 +171,10 @@ async fn files_arrive_as_they_were_when_their_writer_stopped() {
     fill(1);
     tokio::time::sleep(AGING).await;
     assert!((8 << 20..20 << 20).contains(&transfer.pass(false).await), "the holes are not sent");
-    // Only a comparison of the contents could notice this.
-    let large = File::options().read(true).write(true).open(copy.join("large")).unwrap();
-    let (mut byte, modified) = ([0], large.metadata().unwrap().modified().unwrap());
-    let flip = |byte: &mut [u8; 1]| {
-        large
-            .read_exact_at(byte, 0)
-            .and_then(|()| large.write_all_at(&[!byte[0]], 0))
-            .and_then(|()| large.set_modified(modified))
-            .unwrap();
-    };
-    flip(&mut byte);
+    let inode = || copy.join("second").metadata().map(|meta| (meta.ino(), meta.ctime(), meta.ctime_nsec())).unwrap();
+    let copied = inode();
     transfer.pass(false).await;
-    let original = byte;
-    flip(&mut byte);
-    assert_ne!(byte, original, "a file that is proven unchanged is not read again");
+    assert_eq!(inode(), copied, "a file that is proven unchanged is not touched again");
 
     fill(2);
     shell(
@@ -262,6 +256,24 @@ async fn a_write_after_the_last_pass_fails_the_verification() {
     let why = transfer.verify().await.unwrap_err();
     transfer.close().await;
     assert!(why.contains("modified after its pods had stopped"), "{why}");
+}
+
+#[tokio::test]
+async fn a_byte_that_changes_on_the_target_fails_the_verification_and_the_next_attempt_repairs_it() {
+    let Some(site) = site("storage::transfers::a_byte_that_changes") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    shell(&transfer.roots[0], "yes | head -c 3M > table");
+    tokio::time::sleep(AGING).await;
+    transfer.pass(false).await;
+    shell(
+        &transfer.roots[1],
+        "touch -r table ../time; printf n | dd of=table bs=1 seek=2M conv=notrunc; touch -r ../time table",
+    );
+    transfer.pass(true).await;
+    let why = transfer.verify().await.unwrap_err();
+    transfer.close().await;
+    assert!(why.contains(r#"the copy of "/table" differs in its contents"#), "{why}");
+    Transfer::open(site.path()).await.finish("the next attempt").await;
 }
 
 /// A script of changes among a few names. Most keep sizes and times equal, and those that fail are skipped.

@@ -7,6 +7,7 @@ use objects::stored::{self, Unreadable};
 use objects::views::Object;
 use objects::{Value, json};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 pub const RECORD: &str = "balsa.dev/move";
 
@@ -70,6 +71,9 @@ pub struct Move {
     /// A restore replaces data that exists, so the pods run until the new data is complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces_data: bool,
+    /// The requests of the volume's pods, which the scheduler keeps free on the target.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub room: BTreeMap<String, i64>,
 }
 
 /// The job of one of the two workers.
@@ -112,6 +116,7 @@ impl Move {
             staged: String::new(),
             lineage: String::new(),
             replaces_data: false,
+            room: BTreeMap::new(),
         }
     }
 

@@ -7,6 +7,7 @@ mod images;
 mod leftovers;
 pub mod mirror;
 mod namespace;
+mod need;
 mod privileges;
 mod project;
 mod quota;
@@ -20,6 +21,7 @@ pub use children::{Cancel, Children, Lock, kill_holders};
 pub use driver::driver;
 pub use freeze::{Freeze, WATCHDOG_COMMAND, Writers, run_watchdog};
 pub use leftovers::Scratch;
+pub use need::has_rsync;
 pub use sized::Volume;
 pub use space::Reservation;
 

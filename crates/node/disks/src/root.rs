@@ -14,7 +14,7 @@ const PIDS_MAX: i64 = 256;
 /// Like a pod that requests this much, it gets all CPU time that no other pod wants.
 const CPU_REQUEST_MILLI: i64 = 250;
 
-fn find_program(name: &str) -> Result<PathBuf> {
+pub(crate) fn find_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|directory| directory.join(name)).find(|file| file.is_file());
     found.with_context(|| format!("{name} is not installed on this node"))

@@ -1,13 +1,16 @@
 //! Decides which files a pass must compare by their contents.
 //!
 //! rsync skips a file whose size and modification time are equal at both ends, which proves nothing. So the source lists
-//! every file that is not proven unchanged, and the target gives those a different time.
+//! every file that is not proven unchanged, and the target gives those a different time. The target also frees the space
+//! that they have given up, because rsync may first write a file that has taken that space.
 
 use super::helper::Size;
 use super::tree::{self, Id};
 use anyhow::Result;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
+use std::fs::{File, Metadata};
 use std::io::{self, BufRead, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -33,7 +36,21 @@ struct Scanned {
     parent: usize,
     /// Of a regular file. `None` for any other entry.
     modified_s: Option<i64>,
+    size: u64,
+    used_bytes: u64,
 }
+
+/// What the source sends about an entry that is not proven unchanged. Each fact is a key and a number. A target ignores
+/// the keys that it does not know, so a copy continues while its workers are upgraded.
+#[derive(Clone, Copy)]
+enum Fact {
+    ModifiedSeconds,
+    Size,
+    UsedBytes,
+    NotAFile,
+}
+
+struct Unproven(HashMap<Id, i64>);
 
 /// The entries of a volume, in the order of the walk.
 #[derive(Debug, Default)]
@@ -47,13 +64,31 @@ pub(super) struct Scan {
 #[derive(Debug, Default)]
 pub(super) struct Proven(HashMap<Id, Stamp>);
 
+impl Stamp {
+    fn of(meta: &Metadata) -> Stamp {
+        Stamp { inode: (meta.dev(), meta.ino()), changed: (meta.ctime(), meta.ctime_nsec() as u32) }
+    }
+}
+
+impl Proven {
+    pub(super) fn has(&self, entry: &tree::Entry) -> bool {
+        self.0.get(&entry.id) == Some(&Stamp::of(entry.meta))
+    }
+}
+
 impl Scan {
     pub(super) fn of(root: &Path, now: SystemTime) -> Result<Scan> {
         let started_s = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
         let mut scan = Scan { started_s, ..Scan::default() };
         tree::walk(root, |tree::Entry { id, meta, parent, .. }| {
-            let stamp = Stamp { inode: (meta.dev(), meta.ino()), changed: (meta.ctime(), meta.ctime_nsec() as u32) };
-            scan.entries.push(Scanned { id, stamp, parent, modified_s: meta.is_file().then(|| meta.mtime()) });
+            scan.entries.push(Scanned {
+                id,
+                stamp: Stamp::of(meta),
+                parent,
+                modified_s: meta.is_file().then(|| meta.mtime()),
+                size: meta.size(),
+                used_bytes: meta.blocks() * 512,
+            });
             let n_names = if meta.is_dir() { 1 } else { meta.nlink().max(1) };
             scan.size.used_bytes = scan.size.used_bytes.saturating_add(meta.blocks() * 512 / n_names);
             let hole_bytes = meta.size().saturating_sub(meta.blocks() * 512);
@@ -66,7 +101,9 @@ impl Scan {
     }
 
     pub(super) fn is_same_as(&self, other: &Scan) -> bool {
-        self.entries == other.entries
+        // A file's blocks can change when it is written back.
+        let state = |entry: &Scanned| (entry.id, entry.stamp, entry.modified_s, entry.size);
+        self.entries.iter().map(state).eq(other.entries.iter().map(state))
     }
 
     /// What a pass has proven that started with this scan and a sync, and ended with the scan `after`.
@@ -91,42 +128,96 @@ impl Scan {
         Proven(files.filter(|file| !doubted.contains(&file.stamp.inode)).map(|file| (file.id, file.stamp)).collect())
     }
 
-    fn unproven<'a>(&'a self, proven: &'a Proven) -> impl Iterator<Item = (Id, i64)> {
-        let unproven = self.entries.iter().filter(|entry| proven.0.get(&entry.id) != Some(&entry.stamp));
-        unproven.filter_map(|entry| Some((entry.id, entry.modified_s?)))
+    fn unproven<'a>(&'a self, proven: &'a Proven) -> impl Iterator<Item = &'a Scanned> {
+        self.entries.iter().filter(|entry| proven.0.get(&entry.id) != Some(&entry.stamp))
     }
 
     pub(super) fn write_unproven(&self, proven: &Proven, output: &mut impl Write) -> io::Result<()> {
-        self.unproven(proven)
-            .try_for_each(|(id, modified_s)| output.write_all(&[&id[..], &modified_s.to_le_bytes()].concat()))
+        for entry in self.unproven(proven) {
+            let mut write =
+                |fact: Fact, number: i64| output.write_all(&[&fact.key(entry.id)[..], &number.to_le_bytes()].concat());
+            let Some(modified_s) = entry.modified_s else {
+                write(Fact::NotAFile, 0)?;
+                continue;
+            };
+            write(Fact::ModifiedSeconds, modified_s)?;
+            write(Fact::Size, entry.size.cast_signed())?;
+            write(Fact::UsedBytes, entry.used_bytes.cast_signed())?;
+        }
+        Ok(())
     }
 }
 
-/// Prepares the target for a pass. `input` is what `write_unproven` has written.
-pub(super) fn invalidate(root: &Path, mut input: impl BufRead) -> Result<()> {
-    let mut unproven = HashMap::new();
-    while !input.fill_buf()?.is_empty() {
-        let (mut id, mut seconds) = (Id::default(), [0; 8]);
-        input.read_exact(&mut id).and_then(|()| input.read_exact(&mut seconds))?;
-        unproven.insert(id, i64::from_le_bytes(seconds));
+impl Fact {
+    fn key(self, mut path: Id) -> Id {
+        path[0] ^= self as u8;
+        path
     }
-    drop(input);
-    let mut linked = HashSet::new();
-    tree::walk(root, |tree::Entry { path, id, meta, .. }| {
-        // rsync never separates two names of a file, and a write in place would change both. It links them again.
-        let inode = (meta.dev(), meta.ino());
-        if linked.contains(&inode) {
+}
+
+impl Unproven {
+    fn read(mut input: impl BufRead) -> io::Result<Unproven> {
+        let mut facts = HashMap::new();
+        while !input.fill_buf()?.is_empty() {
+            let mut key = Id::default();
+            let mut number = [0; 8];
+            input.read_exact(&mut key)?;
+            input.read_exact(&mut number)?;
+            facts.insert(key, i64::from_le_bytes(number));
+        }
+        Ok(Unproven(facts))
+    }
+
+    fn get(&self, id: Id, fact: Fact) -> Option<i64> {
+        self.0.get(&fact.key(id)).copied()
+    }
+
+    /// Cuts the old copy of a file that has shrunk, and empties that of a file with new holes, which is sent whole anyway.
+    fn free_space(&self, id: Id, path: &Path, old: &Metadata) -> io::Result<()> {
+        let bytes = |fact| self.get(id, fact).map(i64::cast_unsigned);
+        let (Some(size), Some(used_bytes)) = (bytes(Fact::Size), bytes(Fact::UsedBytes)) else { return Ok(()) };
+        let has_holes = size.saturating_sub(used_bytes) >= HOLE_BYTES_MIN;
+        let kept = if has_holes && used_bytes < old.blocks() * 512 { 0 } else { size };
+        if kept < old.size() {
+            File::options().write(true).open(path)?.set_len(kept)?;
+        }
+        Ok(())
+    }
+}
+
+/// Prepares the target for a pass. `input` is what `write_unproven` has written. An image keeps all its blocks.
+pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Result<()> {
+    let unproven = Unproven::read(input)?;
+    // By each file with several names: whether the first is proven.
+    let mut linked = HashMap::new();
+    // By position: the entry, or a directory above it, is of another type in the source.
+    let mut is_replaced = Vec::new();
+    tree::walk(root, |tree::Entry { path, id, meta, parent }| {
+        let has_other_type = unproven.get(id, if meta.is_file() { Fact::NotAFile } else { Fact::Size }).is_some();
+        let is_gone = has_other_type || is_replaced.get(parent) == Some(&true);
+        is_replaced.push(is_gone);
+        if is_gone && meta.is_file() {
             return Ok(std::fs::remove_file(path)?);
         }
-        if !meta.is_dir() && meta.nlink() > 1 {
-            linked.insert(inode);
+        // rsync never separates two names of a file, and a write in place would change both. It links them again. That
+        // changes the `ctime`, so proven names stay, and keep their digest.
+        if (!meta.is_dir() && meta.nlink() > 1) || linked.contains_key(&(meta.dev(), meta.ino())) {
+            let is_proven = meta.is_file() && unproven.get(id, Fact::ModifiedSeconds).is_none();
+            match linked.entry((meta.dev(), meta.ino())) {
+                Entry::Vacant(first) => drop(first.insert(is_proven)),
+                Entry::Occupied(first) if *first.get() && is_proven => {}
+                Entry::Occupied(_) => return Ok(std::fs::remove_file(path)?),
+            }
         }
         if !meta.is_file() {
             return Ok(());
         }
-        let Some(modified_s) = unproven.get(&id) else { return Ok(()) };
+        let Some(modified_s) = unproven.get(id, Fact::ModifiedSeconds) else { return Ok(()) };
+        if !is_block {
+            unproven.free_space(id, path, meta)?;
+        }
         // It is nearer to zero, so the file system can store it if it can store the real time.
-        let other_s = if *modified_s > 0 { modified_s - 1 } else { modified_s + 1 };
+        let other_s = if modified_s > 0 { modified_s - 1 } else { modified_s + 1 };
         let times = Timestamps {
             last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
             last_modification: Timespec { tv_sec: other_s, tv_nsec: 0 },
@@ -154,6 +245,8 @@ mod tests {
                 stamp,
                 parent: parent.unwrap_or(0),
                 modified_s: if path.ends_with('/') { None } else { Some(0) },
+                size: 0,
+                used_bytes: 0,
             }
         };
         Scan { entries: words.split(' ').map(entry).collect(), started_s: 100, size: Size::default() }
@@ -179,8 +272,8 @@ mod tests {
         ] {
             let (proven, next) =
                 (scan(before).proven_by(&scan(after)), scan(if next.is_empty() { after } else { next }));
-            let paths =
-                next.unproven(&proven).map(|(id, _)| String::from_utf8_lossy(&id).trim_end_matches('\0').to_string());
+            let files = next.unproven(&proven).filter(|entry| entry.modified_s.is_some());
+            let paths = files.map(|file| String::from_utf8_lossy(&file.id).trim_end_matches('\0').to_string());
             assert_eq!(Vec::from_iter(paths).join(" "), expected, "{before}, then {after}");
         }
     }
@@ -206,7 +299,7 @@ mod tests {
         }
         let (mut listed, modified_s) = (Vec::new(), path("a").metadata().unwrap().mtime());
         Scan::of(root.path(), SystemTime::now()).unwrap().write_unproven(&Proven::default(), &mut listed).unwrap();
-        invalidate(root.path(), &listed[..]).unwrap();
+        invalidate(root.path(), &listed[..], false).unwrap();
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
         assert_ne!(path("a").metadata().unwrap().mtime(), modified_s);
     }

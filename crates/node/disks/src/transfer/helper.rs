@@ -4,6 +4,7 @@
 //! writes commands to its standard input, a socket, and reads the replies there. Each is one line of JSON.
 
 use super::changes::{Proven, Scan};
+use super::digests::Digests;
 use super::{rsync, tree};
 use crate::images::FileSystem;
 use crate::privileges;
@@ -17,14 +18,17 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub const HELPER_COMMAND: &str = "transfer-volume";
 /// The root is built here. Every host has this directory, so even a full disk needs no new one.
 const ROOT: &str = "/sys";
 pub(super) const DATA: &str = "/data";
 const IMAGE: &str = "image";
+/// Twice the longest tick of the kernel's clock.
+const TICKS: Duration = Duration::from_millis(20);
 
 /// What is mounted as `/data`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,10 +70,11 @@ pub(super) enum Command {
     Serve,
     Prove,
     SendListing,
-    CheckUnchanged,
     /// On the target.
+    MeasureCapacity,
     ReceiveUnproven,
     Pull(Pull),
+    Hash,
     CompareListing,
     Sync,
 }
@@ -118,6 +123,7 @@ struct Helper {
     /// The scan at the start of the current pass.
     scan: Scan,
     proven: Proven,
+    digests: Digests,
 }
 
 fn mount_data(mount: &Mount, at: &Path, flags: MsFlags) -> Result<()> {
@@ -193,6 +199,14 @@ impl Helper {
         Ok(output.flush()?)
     }
 
+    /// Only rsync writes to the copy, and it maps no file. So any later write changes the `ctime`, unless the file system
+    /// stores whole seconds.
+    fn hash_copy(&mut self) -> Result<()> {
+        let has_reliable_times = self.has_reliable_times()?;
+        std::thread::sleep(TICKS);
+        self.digests.prepare(Path::new(DATA), |entry| has_reliable_times && entry.meta.ctime_nsec() != 0)
+    }
+
     fn perform(&mut self, command: &Command, progress: &mut dyn FnMut(u8)) -> Result<Size> {
         let data = Path::new(DATA);
         if !matches!(command, Command::Confine(_)) {
@@ -207,19 +221,32 @@ impl Helper {
             Command::Prove if self.has_reliable_times()? => {
                 self.proven = Proven::default();
                 self.proven = self.scan.proven_by(&Scan::of(data, SystemTime::now())?);
+                self.digests.prepare(data, |entry| self.proven.has(entry))?;
             }
             Command::Prove => {}
-            Command::SendListing => self.send(|output| tree::write_listing(data, output))?,
-            Command::CheckUnchanged => {
+            Command::SendListing => {
+                let listing = tree::listing(data, &mut self.digests)?;
+                // Before the target compares, so that the error names the cause.
                 let is_unchanged = self.scan.is_same_as(&Scan::of(data, SystemTime::now())?);
                 ensure!(
                     is_unchanged,
                     "the volume was modified after its pods had stopped; stop the program that writes to it"
                 );
+                self.send(|output| Ok(output.write_all(listing.as_flattened().as_flattened())?))?;
             }
-            Command::ReceiveUnproven => super::changes::invalidate(data, BufReader::new(self.connect()?))?,
+            Command::MeasureCapacity => {
+                let disk = rustix::fs::fstatvfs(self.data()?)?;
+                return Ok(Size { used_bytes: disk.f_blocks * disk.f_frsize, hole_bytes: 0 });
+            }
+            Command::ReceiveUnproven => {
+                super::changes::invalidate(data, BufReader::new(self.connect()?), self.is_block)?;
+            }
             Command::Pull(pull) => rsync::pull(self.port, *pull, self.is_block, progress)?,
-            Command::CompareListing => tree::compare_listing(data, BufReader::new(self.connect()?))?,
+            Command::Hash => self.hash_copy()?,
+            Command::CompareListing => {
+                let input = BufReader::new(self.connect()?);
+                tree::compare_listing(data, &tree::listing(data, &mut self.digests)?, input)?;
+            }
             Command::Sync => nix::unistd::syncfs(self.data()?)?,
         }
         Ok(Size::default())

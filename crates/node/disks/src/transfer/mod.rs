@@ -3,6 +3,7 @@
 //! Each end has a confined `helper` process, which scans the volume and runs rsync. The worker only passes their bytes on.
 
 mod changes;
+mod digests;
 mod helper;
 mod link;
 mod process;
@@ -119,7 +120,6 @@ impl Source {
     /// After the last pass.
     pub async fn verify(&mut self, link: &mut Link) -> Result<()> {
         self.0.exchange(Command::SendListing, link, &|_| ()).await?;
-        self.0.run(Command::CheckUnchanged).await?;
         expect(link, &Message::Verified).await
     }
 
@@ -161,6 +161,11 @@ impl Target {
         Ok(self.process.run(Command::Measure).await?.used_bytes)
     }
 
+    /// The size of the file system that has the copy.
+    pub async fn capacity_bytes(&mut self) -> Result<u64> {
+        Ok(self.process.run(Command::MeasureCapacity).await?.used_bytes)
+    }
+
     pub async fn next_pass(&self, link: &mut Link) -> Result<Pass> {
         match link.receive().await? {
             Message::Start(pass) => Ok(pass),
@@ -183,6 +188,7 @@ impl Target {
             return Ok(());
         }
         self.sync().await?;
+        self.process.run(Command::Hash).await?;
         link.send(&Message::Synced).await
     }
 

@@ -66,6 +66,8 @@ fn arguments(Pull { is_empty, holes, bytes_per_second, .. }: Pull, is_block: boo
         "--archive",
         "--hard-links",
         "--acls",
+        // The second one includes the attributes `user.rsync.%*`.
+        "--xattrs",
         "--xattrs",
         "--numeric-ids",
         // A nearly full volume has no room for the second copy of a file, or for the files that were deleted.

@@ -2,11 +2,12 @@
 //!
 //! It uses whole paths, as rsync does. The helper's root limits where a link that a pod plants can lead.
 
+use super::digests::Digests;
 use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::fs::Metadata;
-use std::io::{self, BufRead, ErrorKind, Write};
+use std::io::{self, BufRead, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,8 @@ pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 /// The digest of a path.
 pub(super) type Id = [u8; 16];
+/// The digests of an entry's path, of its metadata and of its contents.
+type Listed = [Id; 3];
 
 pub(super) struct Entry<'a> {
     pub(super) path: &'a Path,
@@ -35,7 +38,7 @@ pub(crate) fn is_copied(name: &[u8]) -> bool {
     !name.is_empty() && (!is_of_host || ACLS.contains(&name))
 }
 
-fn shortened(digest: Sha256) -> Id {
+pub(super) fn shortened(digest: Sha256) -> Id {
     let mut id = Id::default();
     id.copy_from_slice(&digest.finalize()[..size_of::<Id>()]);
     id
@@ -74,7 +77,7 @@ pub(super) fn walk(root: &Path, mut visit: impl FnMut(Entry) -> Result<()>) -> R
     Ok(())
 }
 
-/// Computes the digest of everything about an entry but the contents of a file, which rsync has checked.
+/// Computes the digest of everything about an entry but the contents of a file.
 struct Describer {
     /// The first name of each file that has several.
     links: HashMap<(u64, u64), Id>,
@@ -117,31 +120,52 @@ impl Describer {
     }
 }
 
-pub(super) fn write_listing(root: &Path, output: &mut impl Write) -> Result<()> {
+/// Nothing may write to the tree meanwhile. Both ends make their listings at the same time.
+pub(super) fn listing(root: &Path, digests: &mut Digests) -> Result<Vec<Listed>> {
     let mut describer = Describer::new();
-    walk(root, |entry| Ok(output.write_all(&[entry.id, describer.describe(&entry)?].concat())?))
+    let mut listing = Vec::new();
+    walk(root, |entry| {
+        let contents = if entry.meta.is_file() { digests.of(entry.path, entry.meta) } else { Ok(Id::default()) };
+        let contents = contents.with_context(|| format!("cannot verify {}", shown(entry.path, root)))?;
+        listing.push([entry.id, describer.describe(&entry)?, contents]);
+        Ok(())
+    })?;
+    Ok(listing)
 }
 
-pub(super) fn compare_listing(root: &Path, mut input: impl BufRead) -> Result<()> {
-    let mut describer = Describer::new();
+fn shown(path: &Path, root: &Path) -> String {
+    format!("{:.300}", format!("{:?}", Path::new("/").join(path.strip_prefix(root).unwrap_or(path))))
+}
+
+/// A listing has no paths, so this walks the tree again.
+fn path_of(id: Id, root: &Path) -> Result<String> {
+    let mut found = String::new();
     walk(root, |entry| {
-        let (mut id, mut digest) = (Id::default(), Id::default());
-        let is_listed =
-            input.read_exact(&mut id).and_then(|()| input.read_exact(&mut digest)).is_ok() && id == entry.id;
-        let shown = || {
-            format!(
-                "{:.300}",
-                format!("{:?}", Path::new("/").join(entry.path.strip_prefix(root).unwrap_or(entry.path)))
-            )
-        };
-        if !is_listed {
-            bail!("the copy does not have the same files as the volume, at or before {}", shown());
-        }
-        if digest != describer.describe(&entry)? {
-            bail!("the copy of {} differs in its size, time, mode, owner, links or extended attributes", shown());
+        if entry.id == id {
+            found = shown(entry.path, root);
         }
         Ok(())
     })?;
+    Ok(found)
+}
+
+/// `own` is the listing of `root`, and `input` has that of the source.
+pub(super) fn compare_listing(root: &Path, own: &[Listed], mut input: impl BufRead) -> Result<()> {
+    for [id, metadata, contents] in own {
+        let mut sent = Listed::default();
+        let has_ended = input.read_exact(sent.as_flattened_mut()).is_err();
+        let [sent_id, sent_metadata, sent_contents] = &sent;
+        if has_ended || sent_id != id {
+            bail!("the copy does not have the same files as the volume, at or before {}", path_of(*id, root)?);
+        }
+        if sent_metadata != metadata {
+            let path = path_of(*id, root)?;
+            bail!("the copy of {path} differs in its size, time, mode, owner, links or extended attributes");
+        }
+        if sent_contents != contents {
+            bail!("the copy of {} differs in its contents", path_of(*id, root)?);
+        }
+    }
     if !input.fill_buf()?.is_empty() {
         bail!("the copy lacks some files of the volume");
     }
@@ -172,18 +196,18 @@ mod tests {
             let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
             walk(root, |entry| Ok(rustix::fs::utimensat(rustix::fs::CWD, entry.path, &times, flags)?)).unwrap();
         }
-        let mut listing = Vec::new();
-        write_listing(source, &mut listing).unwrap();
-        compare_listing(target, &listing[..]).map_err(|error| error.to_string())
+        let [sent, own] = [source, target].map(|root| listing(root, &mut Digests::default()).unwrap());
+        compare_listing(target, &own, sent.as_flattened().as_flattened()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn every_difference_but_the_contents_is_found() {
-        assert_eq!(compared(|root| std::fs::write(root.join("a"), "2").unwrap()), Ok(()));
+    fn every_difference_is_found() {
+        assert_eq!(compared(|_| ()), Ok(()));
         let replace = |path: PathBuf, make: &dyn Fn(&Path) -> io::Result<()>| {
             std::fs::remove_file(&path).and_then(|()| make(&path)).unwrap()
         };
-        let changes: [(Change, &str); 6] = [
+        let changes: [(Change, &str); 7] = [
+            (&|root| std::fs::write(root.join("a"), "2").unwrap(), "\"/a\" differs in its contents"),
             (&|root| std::fs::write(root.join("a"), "12").unwrap(), "\"/a\" differs"),
             (
                 &|root| std::fs::set_permissions(root.join("a"), Permissions::from_mode(0o4700)).unwrap(),

@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
+use volume_moves::Need;
 use volume_moves::steps::{Flow, Guard, Host, Step};
 use volume_protocol::Request;
 
@@ -201,6 +202,12 @@ impl Receiving {
             self.progress.send_modify(|known| *known = percent.min(99).max(*known));
         };
         if is_sized {
+            if !pass.is_last && !self.shared.details.is_block {
+                let need = Need { bytes: pass.used_bytes, room_bytes: Some(target.capacity_bytes().await?) };
+                if let Some(why) = need.shortage() {
+                    bail!("{NO_ROOM}: {why}");
+                }
+            }
             return target.receive_pass(link, pass, &report).await;
         }
         let needed = pass.used_bytes.saturating_sub(target.used_bytes().await?);
