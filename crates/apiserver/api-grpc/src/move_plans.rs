@@ -7,7 +7,7 @@ use authz::Attributes;
 use front::Front;
 use objects::{Key, Status, Timestamp, registry};
 use protos::observe as pb;
-use scheduler::{Model, Relocation};
+use scheduler::{Model, PodInfo, Relocation};
 use state::View;
 use volume_moves::Request;
 
@@ -28,14 +28,18 @@ fn predict(asked: &pb::PlanMoveRequest, view: &View, now: Timestamp) -> Result<p
     if plan.blockers.is_empty() {
         let mut model = Model::default();
         model.sync(view);
+        let future = Vec::from_iter(plan.future_records(view, now).iter().map(|pod| PodInfo::of(pod, view)));
+        let sizes = claims.iter().filter_map(|claim| asked.local_bytes.get(claim.name.as_str()));
         let relocation = Relocation {
+            future: &future,
+            local_bytes: sizes.fold(0, |sum, bytes| sum.saturating_add(*bytes)),
             claims: &claims,
             abandoned: &plan.abandoned,
             pods: &pods,
             followers: &plan.followers(view),
             from: &from,
             to: request.named_target(),
-            capability: volume_moves::CAPABILITY,
+            capability: if asked.lost { volume_moves::CAPABILITY } else { volume_moves::TRANSFERS },
             is_reserved: plan.has_moving_member(),
             incoming: &[],
         };

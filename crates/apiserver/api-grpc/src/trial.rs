@@ -1,25 +1,18 @@
 //! `Observe.TryPod`: checks a pod's admission, and has a node pull its image.
 
 use crate::Sender;
-use api::{Body, Reply, Request, Verb, WorkerCall};
+use api::{Body, Reply, Request, Verb};
 use authz::{Attributes, Identity, Verdict};
-use front::workers::{Frame, STDIN, STDOUT};
+use front::image_trials::{ask_worker, order};
 use front::{Answer, Front};
 use objects::images::{self, by_pushed_name, is_built_in};
 use objects::kinds::node::{self, CAPABILITY_IMAGE_CHECKS};
 use objects::needs::{NodeChoice, tolerates};
-use objects::views::{self, Node, Pod};
-use objects::{Key, Record, Served, Status, Value, json, registry};
-use prost::Message;
+use objects::views::{Node, Pod};
+use objects::{Key, Record, Served, Status, Value, registry};
 use protos::observe::try_pod_response::Image;
 use protos::observe::{TryPodRequest, TryPodResponse};
 use state::View;
-use std::time::Duration;
-
-/// The RPC's deadline.
-const PULL_MAX: Duration = Duration::from_secs(1_800);
-/// The pull Secrets are sent to the worker in one frame.
-const SECRETS_BYTES_MAX: usize = 2 << 20;
 
 /// Returns the pod as it would be stored, and the warnings.
 async fn admit(
@@ -87,35 +80,6 @@ fn choose_node(pod: Pod, image: &str, preferred: &str, view: &View) -> Option<St
     };
     let record = view.list(registry::NODE, "", None).filter(is_allowed).min_by_key(lacks_image)?;
     Some(record.key.name.to_string())
-}
-
-/// The pod, and the pull Secrets that it names.
-fn order(pod: &Value, view: &View) -> Value {
-    let (namespace, mut n_bytes) = (Pod::of(pod).namespace(), 0);
-    let named = Pod::of(pod).spec().image_pull_secrets().iter();
-    let secrets = named.filter_map(|secret| view.get(&Key::new(registry::SECRET, namespace, secret.name())));
-    let secrets = secrets.take_while(|secret| {
-        n_bytes += secret.json.len();
-        n_bytes <= SECRETS_BYTES_MAX
-    });
-    json!({"pod": pod, "objects": Value::from_iter(secrets.map(|secret| secret.value()))})
-}
-
-async fn ask_worker(front: &Front, node: &str, order: Value) -> Result<Image, String> {
-    let call = WorkerCall { node: node.into(), what: "image".into(), ..WorkerCall::default() };
-    let mut stream = front.workers.open(&call).await.map_err(|status| status.message)?;
-    drop(stream.to_worker.send(Frame { channel: STDIN, data: order.to_string().into() }).await);
-    match tokio::time::timeout(PULL_MAX, stream.from_worker.recv()).await {
-        Ok(Some(Frame { channel: STDOUT, data })) => {
-            let response = TryPodResponse::decode(data).map_err(|error| error.to_string())?;
-            response.image.ok_or_else(|| "the worker's response is empty".into())
-        }
-        Ok(Some(frame)) => {
-            let status: Value = serde_json::from_slice(&frame.data).unwrap_or_default();
-            Err(views::Status::of(&status).message().into())
-        }
-        Ok(None) | Err(_) => Err("the stream to the worker was interrupted".into()),
-    }
 }
 
 pub(crate) async fn try_pod(front: &Front, sender: Sender, asked: TryPodRequest) -> Result<TryPodResponse, Status> {

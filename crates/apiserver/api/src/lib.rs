@@ -15,6 +15,7 @@ pub mod conversion;
 pub mod discovery;
 pub mod disruption;
 pub mod events;
+pub mod future_pods;
 mod list;
 mod managed;
 pub mod move_plan;

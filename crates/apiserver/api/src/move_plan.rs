@@ -3,6 +3,7 @@
 //! Admission, the leader and the RPC `PlanMove` use the same plan. The scheduler chooses the node afterwards.
 
 use crate::disruption;
+use crate::future_pods::{self, FuturePod};
 use objects::kinds::node::Summary;
 use objects::storage::{self, Claim, DataSource, SELECTED_NODE};
 use objects::views::{Object, PersistentVolume, PersistentVolumeClaim, Pod, VolumeSnapshotContent, Workload};
@@ -12,7 +13,7 @@ use objects::{Key, Record, Timestamp, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use volume_moves::{CLAIMS_MAX, Request};
+use volume_moves::{CLAIMS_MAX, Move, Phase, Request};
 
 const PODS_MAX: usize = 256;
 /// The length of each list of messages.
@@ -31,6 +32,8 @@ pub struct Plan<'a> {
     pub members: Vec<Member<'a>>,
     /// The unfinished pods of the members, also those that are terminating or have no node.
     pub pods: Vec<&'a Arc<Record>>,
+    /// The pods that the members' workloads would create, for those that have none at present.
+    pub future: Vec<FuturePod<'a>>,
     /// The pods' claims on a lost node that have no backup.
     pub abandoned: Vec<Key>,
     pub blockers: Vec<String>,
@@ -41,6 +44,7 @@ pub struct Plan<'a> {
     pub to: Option<&'a str>,
     /// A restore replaces data that exists.
     pub replaces_data: bool,
+    pub has_named_target: bool,
 }
 
 impl<'a> Member<'a> {
@@ -95,6 +99,22 @@ pub fn pods_of<'a>(namespace: &'a str, claims: &[Key], view: &'a View) -> Vec<&'
     users.map(|(pod, _)| pod).collect()
 }
 
+/// The pods whose volumes are being copied to a node.
+pub fn arriving_pods<'a>(node: &'a str, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+    let is_arriving = move |copy: &&Arc<Record>| {
+        copy.annotation(SELECTED_NODE) == Some(node)
+            && matches!(Move::of(copy.view()), Ok(Some(moving)) if moving.to == node && moving.phase != Phase::Kept)
+    };
+    view.list(registry::PERSISTENT_VOLUME, "", None).filter(is_arriving).flat_map(|copy| {
+        let claim = copy.view::<PersistentVolume>().spec().claim_ref();
+        pods_of(
+            claim.namespace(),
+            &[Key::new(registry::PERSISTENT_VOLUME_CLAIM, claim.namespace(), claim.name())],
+            view,
+        )
+    })
+}
+
 /// The claim of a generic ephemeral volume is deleted with its pod.
 pub fn is_ephemeral(claim: &Record) -> bool {
     claim.header.controller().is_some_and(|owner| owner.kind == "Pod")
@@ -105,7 +125,7 @@ pub fn is_lost(node: &str, view: &View) -> bool {
     view.get(&Key::new(registry::NODE, "", node)).is_none_or(|node| node.annotation(volume_moves::LOST).is_some())
 }
 
-/// Why a node can neither send nor receive a volume.
+/// Why a node cannot take part in a switch.
 pub fn node_blocker(name: &str, view: &View) -> Option<String> {
     let Some(node) = view.get(&Key::new(registry::NODE, "", name)) else {
         return Some(format!("node {name} does not exist"));
@@ -119,6 +139,15 @@ pub fn node_blocker(name: &str, view: &View) -> Option<String> {
         ));
     }
     None
+}
+
+/// Why a node can neither send nor receive a volume.
+fn transfer_blocker(name: &str, view: &View) -> Option<String> {
+    let node = view.get(&Key::new(registry::NODE, "", name));
+    if node.is_some_and(|node| !Summary::of(node).has_capability(volume_moves::TRANSFERS)) && !is_lost(name, view) {
+        return Some(format!("node {name} cannot move volumes; {}", volume_moves::TRANSFERS_REMEDY));
+    }
+    node_blocker(name, view)
 }
 
 pub fn is_ready(node: &str, view: &View) -> bool {
@@ -187,11 +216,15 @@ pub fn unfinished_clones<'a>(source: &'a Key, view: &'a View) -> impl Iterator<I
 }
 
 impl<'a> Plan<'a> {
-    /// Adds the claims that share a pod with a member, and are on the same node.
+    /// Adds the claims that share a pod or a template with a member, and are on the same node.
     fn gather(&mut self, first: Member<'a>, is_restore: bool, view: &'a View) {
-        let pods = Vec::from_iter(pods_with_claims(&first.claim.key.namespace, view));
+        let namespace = &first.claim.key.namespace;
+        let pods = Vec::from_iter(pods_with_claims(namespace, view));
+        let future = future_pods::of_namespace(namespace, view);
+        // The claims of each pod, and then those of each future pod.
+        let lists = Vec::from_iter(pods.iter().map(|(_, claims)| claims).chain(future.iter().map(|pod| &pod.claims)));
         let mut users: BTreeMap<&Key, Vec<usize>> = BTreeMap::new();
-        for (position, (_, claims)) in pods.iter().enumerate() {
+        for (position, claims) in lists.iter().enumerate() {
             claims.iter().for_each(|claim| users.entry(claim).or_default().push(position));
         }
         let (mut seen, mut taken) = (BTreeSet::from([&first.claim.key]), BTreeSet::new());
@@ -199,10 +232,14 @@ impl<'a> Plan<'a> {
         let mut n_done = 0;
         while n_done < self.members.len() && self.members.len() <= CLAIMS_MAX {
             let positions = users.get(&self.members[n_done].claim.key).into_iter().flatten();
-            for (pod, claims) in positions.filter(|position| taken.insert(**position)).map(|position| &pods[*position])
-            {
-                self.pods.push(pod);
-                let claims = claims.iter().filter(|key| seen.insert(key)).filter_map(|key| view.get(key));
+            for &position in positions.filter(|position| taken.insert(**position)) {
+                match pods.get(position) {
+                    Some((pod, _)) => self.pods.push(pod),
+                    None => {
+                        self.future.extend(future.get(position - pods.len()).filter(|pod| pod.is_idle(view)).cloned())
+                    }
+                }
+                let claims = lists[position].iter().filter(|key| seen.insert(key)).filter_map(|key| view.get(key));
                 let members = claims.filter(|claim| !is_ephemeral(claim)).filter_map(|claim| Member::of(claim, view));
                 for member in members.filter(|member| member.node() == first.node()) {
                     if is_restore && member.has_backup(view) == Ok(false) {
@@ -251,12 +288,15 @@ impl<'a> Plan<'a> {
 
     fn check_move(&mut self, request: &Request, view: &View, now: Timestamp) {
         for node in std::iter::once(self.from).chain(request.named_target()) {
-            self.blockers.extend(node_blocker(node, view));
+            self.blockers.extend(transfer_blocker(node, view));
         }
         if self.blockers.is_empty() && !is_ready(self.from, view) {
             self.delays.push(format!("node {} is not ready", self.from));
         }
         self.check_pods(view, now);
+        for pod in self.future.iter().filter(|pod| pod.node_name() == self.from) {
+            self.blockers.push(format!("the template of {} sets spec.nodeName; remove that field", pod.describe()));
+        }
         self.check_copies(view);
         for member in self.members.iter().filter(|member| member.is_missing()) {
             self.blockers.push(format!("the data of claim {} is missing; restore it first", member.claim.key.name));
@@ -294,7 +334,8 @@ impl<'a> Plan<'a> {
         if request.is_met_on(first.node()) || is_repeated {
             return None;
         }
-        let mut plan = Plan { from: first.node(), ..Plan::default() };
+        let mut plan =
+            Plan { from: first.node(), has_named_target: request.named_target().is_some(), ..Plan::default() };
         match request {
             Request::Replace(text) => plan.add_replaced(first, text, view, now),
             _ => plan.gather(first, request.is_restore(), view),
@@ -302,7 +343,7 @@ impl<'a> Plan<'a> {
         if request.is_restore() && !plan.replaces_data {
             plan.pods.retain(|pod| !is_superseded(pod, view));
         }
-        if plan.members.len() > CLAIMS_MAX || plan.pods.len() > PODS_MAX {
+        if plan.members.len() > CLAIMS_MAX || plan.pods.len() + plan.future.len() > PODS_MAX {
             let why = format!(
                 "more than {CLAIMS_MAX} claims or {PODS_MAX} pods would move together; stop their workloads first"
             );
@@ -332,6 +373,15 @@ impl<'a> Plan<'a> {
         let has_replacement = self.pods.iter().any(|pod| pod.header.deletion.is_none());
         let remaining = self.pods.iter().filter(|pod| !has_replacement || pod.header.deletion.is_none());
         remaining.map(|pod| pod.key.clone()).collect()
+    }
+
+    /// `future` as the scheduler would see it. A drain has checked these pods itself, and its user may have accepted their loss.
+    pub fn future_records(&self, view: &View, now: Timestamp) -> Vec<Record> {
+        let from = view.get(&Key::new(registry::NODE, "", self.from));
+        if self.has_named_target && from.is_some_and(|node| node.annotation(volume_moves::RETIRING).is_some()) {
+            return Vec::new();
+        }
+        self.future.iter().filter_map(|pod| pod.record(view, now)).collect()
     }
 
     /// The pods whose selector for the host name changes with the node of their volumes.

@@ -7,6 +7,7 @@ pub mod bearer;
 mod calls;
 pub mod finish;
 pub mod gathered;
+pub mod image_trials;
 pub mod impersonate;
 pub mod listen;
 mod outgoing;

@@ -41,13 +41,21 @@ fn authorize_pod(view: &View, pod: &Record, repository: &Repository) -> Result<(
     })
 }
 
-/// A worker pulls only for its pods. With `uid`, only the rights of that pod count.
+/// A worker pulls only for its pods, and for those that are moving to it with their volumes. With `uid`, only the rights of
+/// that pod count.
 pub(crate) fn authorize_node(view: &View, node: &str, uid: Option<&str>, repository: &Repository) -> Result<(), Error> {
     let mut result = Err(Error::Denied(format!("no pod on node {node} uses {repository}")));
     for pod in view.pods_of_node(node).filter(|pod| uid.is_none_or(|uid| pod.header.uid == uid)) {
         if result.is_err() && images_in(pod, view).any(|image| image.repository == *repository) {
             result = authorize_pod(view, pod, repository);
         }
+    }
+    let may_pull = |pod: &Record| {
+        images_in(pod, view).any(|image| image.repository == *repository)
+            && authorize_pod(view, pod, repository).is_ok()
+    };
+    if result.is_err() && uid.is_none() && api::move_plan::arriving_pods(node, view).any(|pod| may_pull(pod)) {
+        return Ok(());
     }
     result
 }

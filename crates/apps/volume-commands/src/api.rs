@@ -11,7 +11,9 @@ use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::{MovePlan, PlanMoveRequest};
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use volume_moves::Need;
 
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// Longer than an election, and than the restart of a single master.
@@ -146,10 +148,19 @@ impl Api {
     }
 
     pub fn plan_move(&self, claim: &Name, to: &str, lost: bool) -> Result<MovePlan> {
-        let request =
-            PlanMoveRequest { namespace: claim.namespace.clone(), claim: claim.name.clone(), to: to.into(), lost };
+        self.plan_move_as(claim, PlanMoveRequest { to: to.into(), lost, ..PlanMoveRequest::default() })
+    }
+
+    pub(crate) fn plan_move_as(&self, claim: &Name, options: PlanMoveRequest) -> Result<MovePlan> {
+        let request = PlanMoveRequest { namespace: claim.namespace.clone(), claim: claim.name.clone(), ..options };
         connection::call_within(&self.access, REQUEST_MAX, async |channel| {
             ObserveClient::new(channel).plan_move(request.clone()).await
         })
+    }
+
+    /// By the handle of each volume. Empty if the node does not respond, or the user may not ask it.
+    pub fn volume_needs(&self, node: &str) -> BTreeMap<String, Need> {
+        let page = self.try_get(&format!("{}/proxy/volumes/needs", node_path(node))).unwrap_or_default();
+        serde_json::from_str(&page.to_string()).unwrap_or_default()
     }
 }

@@ -9,7 +9,9 @@ use cli_support::{eprintln, println};
 use objects::views::Object;
 use objects::volumes::moves::REQUESTS;
 use objects::{Value, json};
-use volume_moves::{Request, Stage, Status};
+use protos::observe::{MovePlan, PlanMoveRequest};
+use std::collections::BTreeMap;
+use volume_moves::{Need, Request, Stage, Status};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -173,9 +175,28 @@ pub(crate) fn parse_claim(text: &str, flag: Option<&str>, of_context: Option<&st
     Ok(Name { namespace: namespace.into(), name: name.into() })
 }
 
+/// The masters do not know the sizes of volumes, so this asks the node, and then plans with them.
+fn measured_plan(api: &Api, claim: &Name, to: &str) -> Result<(MovePlan, BTreeMap<String, Need>)> {
+    let plan = api.plan_move(claim, to, false)?;
+    if !plan.blockers.is_empty() || plan.from == plan.to {
+        return Ok((plan, BTreeMap::new()));
+    }
+    let by_handle = api.volume_needs(&plan.from);
+    let mut needs = BTreeMap::new();
+    for listed in crate::list::claims(api, &claim.namespace)?.into_iter().filter(|one| plan.claims.contains(&one.name))
+    {
+        needs.extend(by_handle.get(&listed.handle).map(|need| (listed.name, *need)));
+    }
+    let local = needs.iter().filter(|(_, need)| need.room_bytes.is_none());
+    let local_bytes = local.map(|(name, need)| (name.clone(), need.bytes)).collect();
+    let mut plan = api.plan_move_as(claim, PlanMoveRequest { to: to.into(), local_bytes, ..Default::default() })?;
+    plan.blockers.extend(needs.iter().filter_map(|(name, need)| Some(format!("claim {name}: {}", need.shortage()?))));
+    Ok((plan, needs))
+}
+
 /// Returns the request, unless the volume is already there.
 fn plan(api: &Api, claim: &Name, to: Option<&str>) -> Result<Option<Request>> {
-    let plan = api.plan_move(claim, to.unwrap_or_default(), false)?;
+    let (plan, needs) = measured_plan(api, claim, to.unwrap_or_default())?;
     if !plan.blockers.is_empty() {
         bail!(
             "the volume of {claim} cannot move:\n  {}",
@@ -187,10 +208,14 @@ fn plan(api: &Api, claim: &Name, to: Option<&str>) -> Result<Option<Request>> {
         return Ok(None);
     }
     println!("Claims to move from {} to {}: {}", plan.from, plan.to, plan.claims.join(", "));
+    if !needs.is_empty() {
+        println!("Data to copy: {}", size(needs.values().map(|need| need.bytes).sum()));
+    }
     println!("Pods to restart: {}", if plan.pods.is_empty() { "none".into() } else { plan.pods.join(", ") });
     plan.delays.iter().for_each(|why| println!("The move will wait, because {}.", printable(why)));
     plan.warnings.iter().for_each(|what| eprintln!("warning: {}", printable(what)));
-    Ok(Some(to.map_or(Request::From(plan.from), |to| Request::To(to.into()))))
+    // Without the sizes, the leader could choose a node that is too full.
+    Ok(Some(if to.is_some() || !needs.is_empty() { Request::To(plan.to) } else { Request::From(plan.from) }))
 }
 
 pub fn run(args: &Args) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The monitoring pages that a worker serves.
 
-/// One page. All but `Worker`, `Volumes` and the two of the network correspond to a page of the kubelet.
+/// One page. All but `Worker` and those of the volumes and the network correspond to a page of the kubelet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// The metrics of the worker, its ingress proxy, its containers and their volumes.
@@ -22,10 +22,12 @@ pub enum Page {
     NetworkCheck,
     /// The bytes that each built-in volume takes on the disk, by its handle, in JSON.
     Volumes,
+    /// The space that a copy of each needs.
+    VolumeNeeds,
 }
 
 impl Page {
-    const ALL: [Page; 11] = [
+    const ALL: [Page; 12] = [
         Page::Worker,
         Page::Resource,
         Page::Kubelet,
@@ -37,6 +39,7 @@ impl Page {
         Page::Network,
         Page::NetworkCheck,
         Page::Volumes,
+        Page::VolumeNeeds,
     ];
 
     /// The name by which a master requests the page.
@@ -53,6 +56,7 @@ impl Page {
             Page::Network => "network",
             Page::NetworkCheck => "network-check",
             Page::Volumes => "volumes",
+            Page::VolumeNeeds => "volume-needs",
         }
     }
 
@@ -74,6 +78,7 @@ impl Page {
             "/network" => Some(Page::Network),
             "/network/check" => Some(Page::NetworkCheck),
             "/volumes" => Some(Page::Volumes),
+            "/volumes/needs" => Some(Page::VolumeNeeds),
             _ => None,
         }
     }
@@ -89,7 +94,10 @@ impl Page {
 
     /// The media type of the response.
     pub fn content_type(self) -> &'static str {
-        if matches!(self, Page::Summary | Page::Pods | Page::Network | Page::NetworkCheck | Page::Volumes) {
+        if matches!(
+            self,
+            Page::Summary | Page::Pods | Page::Network | Page::NetworkCheck | Page::Volumes | Page::VolumeNeeds
+        ) {
             "application/json"
         } else {
             "text/plain; version=0.0.4; charset=utf-8"

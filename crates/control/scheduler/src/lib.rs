@@ -21,6 +21,7 @@ mod ranking;
 mod rebalance;
 mod relations;
 mod relocation;
+mod reservations;
 mod resources;
 mod score;
 mod spread;
@@ -114,12 +115,13 @@ pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
 /// A namespace that has used `ROUND_BUDGET` more than another one in the round waits for it, whatever its priorities.
 pub fn place_metered(model: &mut Model, n_max: usize, mut cost_of: impl FnMut(&Key) -> Duration) -> Vec<Decision> {
     model.wake();
+    let mut decisions = model.place_released();
     let round = model.queue.round(n_max);
     let positions: Vec<Duration> = round.iter().map(|key| model.queue.shares.position(&key.namespace)).collect();
     let least = positions.iter().min().copied().unwrap_or_default();
     model.queue.shares.advance(least);
     model.queue.deferred.clear();
-    let (mut decisions, mut spent) = (Vec::new(), Duration::ZERO);
+    let mut spent = Duration::ZERO;
     for (key, position) in round.into_iter().zip(positions) {
         // An earlier member of its gang may have decided it.
         let Some(pod) = model.pod(&key).filter(|_| model.queue.is_active(&key)) else { continue };

@@ -51,6 +51,7 @@ pub struct Model {
     pods: BTreeMap<Key, Entry>,
     pub(crate) namespaces: Namespaces,
     pub(crate) storage: crate::volumes::Storage,
+    pub(crate) reservations: crate::reservations::Reservations,
     /// Selectors of replicated workloads, for the spread that pods get by default.
     sets: BTreeMap<Key, Option<Selector>>,
     pub(crate) budgets: BTreeMap<Key, Budget>,
@@ -234,8 +235,11 @@ impl Model {
                     self.passes.drop_costs();
                 }
             }
+            registry::PERSISTENT_VOLUME => {
+                self.update_reservation(key, record);
+                self.note(Cure::Storage, |model| model.storage.update(key, record));
+            }
             registry::PERSISTENT_VOLUME_CLAIM
-            | registry::PERSISTENT_VOLUME
             | registry::STORAGE_CLASS
             | registry::CSI_DRIVER
             | registry::CSI_NODE
@@ -260,7 +264,7 @@ impl Model {
     }
 
     fn update_pod(&mut self, key: &Key, old: Option<&Record>, record: Option<&Record>, view: &View) {
-        let Some(record) = record else { return drop(self.remove(key)) };
+        let Some(record) = record else { return self.remove(key) };
         let (header, known) = (&record.header, self.pods.get(key).filter(|entry| entry.uid == record.header.uid));
         if known.is_some_and(|entry| entry.revision == header.revision) {
             return;
@@ -328,8 +332,21 @@ impl Model {
         }
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Entry> {
-        let entry = self.pods.remove(key)?;
+    /// Counts a pod that the state does not have.
+    pub(crate) fn add_placed(&mut self, pod: PodInfo, node: &str) {
+        let slot = Some(self.columns.slot(node));
+        let pod = Arc::new(pod);
+        self.replace(Entry {
+            uid: CompactString::default(),
+            revision: Revision(0),
+            pod,
+            slot,
+            standing: Standing::Stored,
+        });
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key) {
+        let Some(entry) = self.pods.remove(key) else { return };
         entry.slot.inspect(|slot| self.count(&entry.pod, *slot, -1));
         self.queue.remove(key);
         self.gated.remove(key);
@@ -339,7 +356,6 @@ impl Model {
         {
             self.gangs.remove(&name);
         }
-        Some(entry)
     }
 
     /// Adds a pod to a slot with `sign` 1, and removes it with -1.

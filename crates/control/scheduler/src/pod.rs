@@ -74,7 +74,7 @@ pub struct PodInfo {
 }
 
 /// How a pod relates to other pods.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Template {
     pub labels: Labels,
     pub namespace: CompactString,
@@ -93,7 +93,7 @@ pub struct Template {
 }
 
 /// What a pod asks of a node, whatever the labels of the pods there.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Demand {
     /// CPU and memory as scores count them.
     pub scored: [i64; 2],

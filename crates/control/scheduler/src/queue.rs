@@ -129,6 +129,10 @@ impl Queue {
         self.active.get(&key.namespace)?.by_rank.get(rank)
     }
 
+    pub(crate) fn active_pods(&self) -> impl Iterator<Item = &Key> {
+        self.active.values().flat_map(|active| &active.by_rank).map(|(.., key)| key)
+    }
+
     pub(crate) fn has_active(&self) -> bool {
         !self.active.is_empty()
     }

@@ -2,11 +2,12 @@
 
 use crate::columns::Slot;
 use crate::pod::PodInfo;
+use crate::verdict::Reason;
 use crate::{Case, Model, NodeInfo, filter};
 use objects::Key;
 use objects::volumes::moves::HOSTNAME;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Each check of a node counts the affinities of all pods again.
@@ -23,6 +24,10 @@ pub struct Relocation<'a> {
     /// Other claims of the pods that will not be on the old node.
     pub abandoned: &'a [Key],
     pub pods: &'a [Key],
+    /// The pods that idle workloads will create for the claims. Each must fit beside `pods`.
+    pub future: &'a [PodInfo],
+    /// The measured size of the `local` volumes together, as far as it is known.
+    pub local_bytes: u64,
     /// The pods whose replacements will select the new node's host name instead of the old one.
     pub followers: &'a [Key],
     pub from: &'a str,
@@ -41,15 +46,22 @@ impl Model {
     pub fn relocation_target(&mut self, relocation: Relocation) -> Result<String, String> {
         let Relocation { claims, abandoned, pods, incoming, .. } = relocation;
         let pods = Vec::from_iter(pods.iter().filter_map(|key| self.pod(key)));
+        let future = Vec::from_iter(relocation.future.iter().filter(|pod| self.could_run(pod, relocation)).cloned());
+        // These reservations are for pods that are counted themselves.
+        let arriving = incoming.iter().filter_map(|(key, _)| self.pod(key));
+        let mut counted = BTreeSet::from_iter(claims.iter().cloned());
+        arriving.for_each(|pod| counted.extend(pod.claims.iter().map(|used| used.claim.clone())));
+        let placeholders = self.placeholders(&counted);
         let ephemeral = pods.iter().flat_map(|pod| &pod.claims).filter(|used| used.owner.is_some());
         self.storage.ignored =
             claims.iter().chain(abandoned).chain(ephemeral.map(|used| &used.claim)).cloned().collect();
 
         let pods = Vec::from_iter(pods.iter().map(|pod| pod.key.clone()));
         let (news, mut homes) = (self.news.clone(), BTreeMap::new());
-        for key in pods.iter().chain(incoming.iter().map(|(key, _)| key)) {
+        for key in pods.iter().chain(incoming.iter().map(|(key, _)| key)).chain(&placeholders) {
             homes.insert(key.clone(), self.node_of(key).map(|slot| self.columns.places[slot].name.clone()));
         }
+        placeholders.iter().for_each(|key| self.relocate(key, None));
         for (key, node) in incoming {
             if let Some(slot) = self.slot_of_node(node) {
                 self.relocate(key, Some(slot));
@@ -57,7 +69,7 @@ impl Model {
         }
         let followers = pods.iter().filter(|key| relocation.followers.contains(key));
         let pinned = Vec::from_iter(followers.filter_map(|key| self.unpin(key)));
-        let chosen = self.choose(Relocation { pods: &pods, ..relocation });
+        let chosen = self.choose(Relocation { pods: &pods, future: &future, ..relocation });
         for pod in pinned {
             self.exchange(pod);
         }
@@ -68,6 +80,27 @@ impl Model {
         self.storage.ignored.clear();
         self.news = news;
         chosen
+    }
+
+    /// A future pod that is too large for the old node, or excluded from it, must not keep its volumes there.
+    fn could_run(&self, pod: &PodInfo, relocation: Relocation) -> bool {
+        let mut claims = pod.claims.iter().map(|used| &used.claim);
+        if !claims.all(|claim| self.storage.has_claim(claim)) {
+            return false;
+        }
+        let Some(node) = self.node(relocation.from) else { return true };
+        filter::is_eligible(pod, node) && pod.requests.iter().all(|(name, amount)| *amount <= node.allocatable(name))
+    }
+
+    /// Why no node fits a pod that the state does not have.
+    pub fn obstacle(&self, pod: &PodInfo) -> Option<String> {
+        let case = Case::new(self, pod);
+        let mut rejected = Vec::new();
+        for node in self.nodes() {
+            let (_, reasons) = filter::fits(&case, node).err()?;
+            rejected.push(format!("{}: {}", node.name, listed(&reasons)));
+        }
+        Some(no_node(rejected))
     }
 
     /// Returns the pod as it was.
@@ -92,17 +125,13 @@ impl Model {
                 None if n_checks == CHECKS_MAX => break,
                 None => {
                     n_checks += 1;
-                    let Some(reason) = self.check_pods(relocation.pods, &name) else { return Ok(name) };
+                    let Some(reason) = self.check_pods(relocation, &name) else { return Ok(name) };
                     reason
                 }
             };
             rejected.push(format!("{name}: {reason}"));
         }
-        rejected.truncate(REASONS_MAX);
-        if rejected.is_empty() {
-            return Err("the cluster has no other node".into());
-        }
-        Err(format!("no node fits ({})", rejected.join("; ")))
+        Err(no_node(rejected))
     }
 
     /// The best first, each with the reason that already excludes it.
@@ -130,10 +159,13 @@ impl Model {
 
     fn check_node(&self, relocation: Relocation, node: &NodeInfo) -> Option<String> {
         if !node.capabilities.contains(relocation.capability) {
-            return Some("it needs a worker of version 0.6 or newer with containerd".into());
+            return Some(match relocation.capability {
+                volume_moves::TRANSFERS => volume_moves::TRANSFERS_REMEDY.into(),
+                _ => "it needs a worker of version 0.6 or newer with containerd".into(),
+            });
         }
-        // Nothing is known about the tolerations of future pods.
-        let is_unguided = relocation.pods.is_empty() && relocation.to.is_none();
+        // Nothing is known about the tolerations of the claims' next pods.
+        let is_unguided = relocation.pods.is_empty() && relocation.future.is_empty() && relocation.to.is_none();
         let mut taints = node.taints.iter().filter(|taint| taint.effect != "PreferNoSchedule");
         if let Some(taint) = taints.find(|taint| is_unguided || UNFIT.contains(&taint.key.as_str())) {
             return Some(format!("it has the taint {}", taint.key));
@@ -141,11 +173,20 @@ impl Model {
         if node.unschedulable {
             return Some("it is cordoned".into());
         }
-        self.storage.check_room(relocation.claims, node, relocation.is_reserved).map(|reason| reason.to_string())
+        let reason = self.storage.check_room(relocation, node)?;
+        if reason != Reason::NoStorage || relocation.local_bytes == 0 {
+            return Some(reason.to_string());
+        }
+        let free_mib = self.storage.free_bytes(node).max(0) >> 20;
+        Some(format!(
+            "the local volumes need {} MiB, and it has {free_mib} MiB to spare",
+            relocation.local_bytes.div_ceil(1 << 20)
+        ))
     }
 
     /// Checks each pod while the others are on the node.
-    fn check_pods(&mut self, pods: &[Key], name: &str) -> Option<String> {
+    fn check_pods(&mut self, relocation: Relocation, name: &str) -> Option<String> {
+        let pods = relocation.pods;
         let slot = self.slot_of_node(name);
         pods.iter().for_each(|key| self.relocate(key, slot));
         for key in pods {
@@ -156,10 +197,26 @@ impl Model {
             }
             self.relocate(key, slot);
         }
-        None
+        let node = self.node(name)?;
+        relocation.future.iter().find_map(|pod| {
+            let (_, reasons) = filter::fits(&Case::new(self, pod), node).err()?;
+            Some(format!("{}, for the next pod of {}", listed(&reasons), pod.key.name))
+        })
     }
 }
 
+fn no_node(mut rejected: Vec<String>) -> String {
+    rejected.truncate(REASONS_MAX);
+    if rejected.is_empty() {
+        return "the cluster has no other node".into();
+    }
+    format!("no node fits ({})", rejected.join("; "))
+}
+
+fn listed(reasons: &[impl ToString]) -> String {
+    Vec::from_iter(reasons.iter().map(ToString::to_string)).join(", ")
+}
+
 fn pod_reason(pod: &Key, reasons: &[impl ToString]) -> String {
-    format!("{}, for pod {}", Vec::from_iter(reasons.iter().map(ToString::to_string)).join(", "), pod.name)
+    format!("{}, for pod {}", listed(reasons), pod.name)
 }

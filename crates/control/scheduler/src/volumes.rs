@@ -4,7 +4,7 @@
 
 use crate::verdict::Reason;
 use crate::volume_drivers::Drivers;
-use crate::{Model, NodeInfo, PodInfo};
+use crate::{Model, NodeInfo, PodInfo, Relocation};
 use objects::storage::{Claim, ClaimUse, Class, LOCAL_DRIVER, Volume, best_match};
 use objects::volumes::SIZED_DRIVER;
 use objects::{Key, Record, registry};
@@ -98,6 +98,10 @@ impl Storage {
         self.claims.get(key)
     }
 
+    pub(crate) fn has_claim(&self, key: &Key) -> bool {
+        self.claims.contains_key(key)
+    }
+
     /// The driver of a claim's volume, or of the volume that it will get.
     fn driver(&self, claim: &Claim) -> Option<&str> {
         match self.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume)) {
@@ -110,17 +114,20 @@ impl Storage {
         self.driver(self.claim(&used.claim)?)
     }
 
-    /// Why a node cannot hold the volumes of these bound claims. `is_reserved`: it already has the space.
-    pub(crate) fn check_room(&self, claims: &[Key], node: &NodeInfo, is_reserved: bool) -> Option<Reason> {
-        let mut sized = 0;
-        for claim in claims.iter().filter_map(|key| self.claim(key)) {
+    /// Why a node cannot hold the volumes of these bound claims. A `local` volume of unknown size needs some space.
+    pub(crate) fn check_room(&self, relocation: Relocation, node: &NodeInfo) -> Option<Reason> {
+        let mut needed = i128::from(relocation.local_bytes);
+        for claim in relocation.claims.iter().filter_map(|key| self.claim(key)) {
             if self.class(claim).is_some_and(|class| !class.allows_topology(&node.labels)) {
                 return Some(Reason::NoVolume);
             }
             let volume = self.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
-            sized += volume.filter(|volume| volume.driver == SIZED_DRIVER).map_or(0, |volume| i128::from(volume.bytes));
+            match volume {
+                Some(volume) if volume.driver == SIZED_DRIVER => needed += i128::from(volume.bytes),
+                _ => needed = needed.max(1),
+            }
         }
-        if sized > 0 && !is_reserved && sized > self.free_bytes(node) { Some(Reason::NoStorage) } else { None }
+        (!relocation.is_reserved && needed > self.free_bytes(node)).then_some(Reason::NoStorage)
     }
 
     /// The space of a node that no `sized` volume has.

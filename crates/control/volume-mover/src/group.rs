@@ -197,6 +197,7 @@ impl<'a> Group<'a> {
             if let Some(new) = claims.iter().find(|claim| !self.has(claim)) {
                 return Some(format!("a pod now also uses claim {}; cancel the move, and request it again", new.name));
             }
+            let future = context.future_pods(&plan);
             if let Some(why) = plan.blockers.into_iter().chain(plan.delays).next() {
                 return Some(why);
             }
@@ -204,11 +205,12 @@ impl<'a> Group<'a> {
             let relocation = Relocation {
                 claims: &claims,
                 pods: &pods,
+                future: &future,
                 followers,
                 from,
                 to,
                 is_reserved: true,
-                capability: volume_moves::CAPABILITY,
+                capability: volume_moves::TRANSFERS,
                 ..Relocation::default()
             };
             if let Err(why) = context.place(relocation) {
@@ -219,19 +221,32 @@ impl<'a> Group<'a> {
         None
     }
 
+    /// The target pulls during the copy. Returns what it still lacks.
+    fn pull_images(&self, context: &mut Context<'a>) -> Option<String> {
+        let first = self.first();
+        if first.phase != Phase::Copying || first.request.is_restore() {
+            return None;
+        }
+        let (delay, pull) = context.pulls.advance((self.namespace, first), &self.pods(context.view), context.now);
+        context.round.pulls.extend(pull);
+        delay
+    }
+
     fn facts(&self, requester: Option<&Arc<Record>>, has_pods: bool, context: &mut Context<'a>) -> Facts {
         let (first, view) = (self.first(), context.view);
         let nodes = if first.stops_pods() { vec![&first.from, &first.to] } else { vec![&first.to] };
         let is_copied = |part: &Part| part.moving.is_copied || (first.replaces_data && part.moving.is_received);
         let is_ready_to_stop = first.phase == Phase::Copying && self.parts.iter().all(is_copied);
+        let pulling = self.pull_images(context);
+        let unpullable = pulling.clone().filter(|_| context.pulls.has_given_up(self.namespace, first));
         Facts {
             now_ms: context.now.0,
             is_cancelled: requester.and_then(|claim| Request::of(claim.view())).as_ref() != Some(&first.request)
                 || self.parts.iter().any(Part::is_deleted),
-            failure: nodes.iter().find_map(|node| node_blocker(node, view)),
+            failure: nodes.iter().find_map(|node| node_blocker(node, view)).or(unpullable),
             is_target_gone: is_lost(&first.to, view),
             unready: nodes.into_iter().find(|node| !is_ready(node, view)).cloned(),
-            delay: if is_ready_to_stop { self.delay(context) } else { None },
+            delay: if is_ready_to_stop { self.delay(context).or(pulling) } else { None },
             has_pods,
         }
     }

@@ -5,18 +5,22 @@
 
 mod group;
 mod old_copies;
+mod pulls;
 mod start;
 #[cfg(test)]
 mod tests;
 mod writes;
 
+pub use pulls::Pull;
+
+use api::move_plan::Plan;
 use controllers::Action;
 use group::Group;
 use objects::stored::Unreadable;
 use objects::views::PersistentVolume;
 use objects::volumes::moves::is_moving;
 use objects::{Event, Key, KindId, Record, Revision, Timestamp, registry};
-use scheduler::{Model, Relocation};
+use scheduler::{Model, PodInfo, Relocation};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +31,14 @@ use volume_moves::{Move, Phase, Request};
 pub const KINDS: [KindId; 2] = [registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME];
 pub const COMPONENT: &str = "volume-mover";
 
-/// Everything that decides a move is in the state. This holds only indexes, and the order of the namespaces' turns.
+/// Everything that decides a move is in the state. This holds only indexes, the order of the namespaces' turns, and the results of pulls.
 #[derive(Default)]
 pub struct Mover {
     position: Option<Revision>,
     /// The claims with a request, and the volumes with a record or a mark.
     indexed: BTreeSet<Key>,
     turns: start::Turns,
+    pulls: pulls::Pulls,
     /// Only while a move is requested.
     model: Option<Model>,
     /// The revisions of the unreadable records that have had their Event.
@@ -45,6 +50,7 @@ pub struct Round {
     /// Each is applied by itself.
     pub actions: Vec<Action>,
     pub evictions: Vec<Eviction>,
+    pub pulls: Vec<Pull>,
 }
 
 pub struct Eviction {
@@ -58,6 +64,7 @@ struct Context<'a> {
     view: &'a View,
     now: Timestamp,
     model: &'a mut Option<Model>,
+    pulls: &'a mut pulls::Pulls,
     groups: &'a [Group<'a>],
     round: Round,
 }
@@ -65,6 +72,10 @@ struct Context<'a> {
 impl Context<'_> {
     fn tell(&mut self, about: &Record, event: Event) {
         self.round.actions.push(controllers::event(self.view, about, COMPONENT, event, self.now));
+    }
+
+    fn future_pods(&self, plan: &Plan) -> Vec<PodInfo> {
+        plan.future_records(self.view, self.now).iter().map(|pod| PodInfo::of(pod, self.view)).collect()
     }
 
     /// The pods of the other moves count on their targets.
@@ -127,6 +138,10 @@ impl Mover {
         !self.indexed.is_empty()
     }
 
+    pub fn record_pull(&mut self, pull: Pull, result: Result<(), String>, now: Timestamp) {
+        self.pulls.record(pull, result, now);
+    }
+
     pub fn round(&mut self, view: &View, now: Timestamp) -> Round {
         self.sync(view);
         let records = self.indexed.iter().filter_map(|key| view.get(key));
@@ -140,7 +155,15 @@ impl Mover {
         let copies = volumes.iter().filter_map(|copy| Some((*copy, Move::of(copy.view()).ok()??)));
         let (old, running): (Vec<_>, Vec<_>) = copies.partition(|(_, moving)| moving.phase == Phase::Kept);
         let groups = Group::all(running, view);
-        let mut context = Context { view, now, model: &mut self.model, groups: &groups, round: Round::default() };
+        self.pulls.retain(|namespace, id| groups.iter().any(|one| one.namespace == namespace && one.first().id == id));
+        let mut context = Context {
+            view,
+            now,
+            model: &mut self.model,
+            pulls: &mut self.pulls,
+            groups: &groups,
+            round: Round::default(),
+        };
         for (copy, why) in unreadable.iter().filter(|(copy, _)| !self.reported.contains(&copy.header.revision)) {
             let message = format!(
                 "No volume of namespace {} is moved or released: PersistentVolume {}: {why}",

@@ -3,8 +3,11 @@
 use crate::{Context, writes};
 use api::move_plan::{is_lost, is_ready};
 use objects::storage::SELECTED_NODE;
+use objects::views::{Node, PersistentVolume};
+use objects::volumes::backup;
 use objects::volumes::moves::is_moving;
 use objects::{Key, Record, registry};
+use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use volume_moves::{KEPT_MS, Move};
@@ -28,7 +31,7 @@ pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
             Some(_) if copy.header.deletion.is_some() || moving.started_ms < newest[&series(moving)] => true,
             // While the volume's node is down, this may be the last copy.
             Some(volume) => {
-                now.0.saturating_sub(moving.since_ms) >= KEPT_MS
+                (now.0.saturating_sub(moving.since_ms) >= KEPT_MS || yields_room(copy, moving, view))
                     && is_ready(volume.annotation(SELECTED_NODE).unwrap_or_default(), view)
             }
         };
@@ -39,6 +42,20 @@ pub(crate) fn expire(old: &[(&Arc<Record>, Move)], context: &mut Context) {
             context.round.actions.extend(writes::update(copy, object));
         }
     }
+}
+
+/// A volume often moves because its disk is full. With a backup, the old copy is not the only other one.
+fn yields_room(copy: &Record, moving: &Move, view: &View) -> bool {
+    let node = view.get(&Key::new(registry::NODE, "", &moving.from));
+    if moving.request.is_restore()
+        || !node.is_some_and(|node| node.view::<Node>().status().conditions().is_true("DiskPressure"))
+    {
+        return false;
+    }
+    let reference = copy.view::<PersistentVolume>().spec().claim_ref();
+    let claim = view.get(&Key::new(registry::PERSISTENT_VOLUME_CLAIM, reference.namespace(), reference.name()));
+    let Some(Ok(status)) = claim.map(|claim| backup::Status::of(&claim.value())) else { return false };
+    backup::is_id(&status.id) && status.error.is_empty() && status.damaged().is_empty()
 }
 
 /// The data that a restore has replaced exists nowhere else, so a move does not displace it.

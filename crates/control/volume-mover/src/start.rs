@@ -5,8 +5,9 @@ use api::move_plan::{Member, Plan, is_ready};
 use controllers::Action;
 use objects::volumes::backup;
 use objects::volumes::moves::{COPYING, HELD, is_moving};
-use objects::{Event, Record, registry};
-use scheduler::Relocation;
+use objects::{Event, Key, Record, registry};
+use scheduler::{PodInfo, Relocation};
+use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use volume_moves::{Move, Request, Stage, Status};
@@ -123,13 +124,15 @@ fn try_start(claim: &Arc<Record>, request: &Request, context: &mut Context) -> T
         claims: &claims,
         abandoned: &plan.abandoned,
         pods: &pods,
+        future: &context.future_pods(&plan),
         followers: &plan.followers(view),
         from: plan.from,
         to: request.named_target(),
         capability: match request {
             Request::Replace(_) => backup::CAPABILITY,
             Request::Restore(_) if claim.annotation(backup::SECRET).is_none() => backup::CAPABILITY,
-            _ => volume_moves::CAPABILITY,
+            Request::Restore(_) => volume_moves::CAPABILITY,
+            Request::To(_) | Request::From(_) => volume_moves::TRANSFERS,
         },
         ..Relocation::default()
     };
@@ -143,6 +146,21 @@ fn try_start(claim: &Arc<Record>, request: &Request, context: &mut Context) -> T
     }
 }
 
+/// The requests of the plan's pods. Each pod counts for the first of its claims that moves.
+fn rooms(plan: &Plan, view: &View) -> BTreeMap<Key, BTreeMap<String, i64>> {
+    let claims = plan.claims();
+    let mut rooms: BTreeMap<Key, BTreeMap<String, i64>> = BTreeMap::new();
+    for pod in plan.remaining_pods().iter().filter_map(|key| view.get(key)) {
+        let pod = PodInfo::of(pod, view);
+        let Some(used) = pod.claims.iter().find(|used| claims.contains(&used.claim)) else { continue };
+        let room = rooms.entry(used.claim.clone()).or_default();
+        for (name, amount) in &pod.requests {
+            *room.entry(name.to_string()).or_default() += amount;
+        }
+    }
+    rooms
+}
+
 fn start(claim: &Arc<Record>, request: &Request, plan: &Plan, to: &str, context: &mut Context) {
     let (now, from) = (context.now, plan.from);
     let mut shared = Move::new(&format!("{:x}", now.0), (&claim.key.name, request), (from, to), now.0);
@@ -152,9 +170,14 @@ fn start(claim: &Arc<Record>, request: &Request, plan: &Plan, to: &str, context:
         shared.pause(&format!("node {from} is not ready"), false, now.0);
     }
     let mut actions = Vec::new();
+    let mut rooms = if from == to { BTreeMap::new() } else { rooms(plan, context.view) };
     for member in &plan.members {
-        let moving =
-            Move { volume: member.volume.key.name.to_string(), handle: member.handle().into(), ..shared.clone() };
+        let moving = Move {
+            volume: member.volume.key.name.to_string(),
+            handle: member.handle().into(),
+            room: rooms.remove(&member.claim.key).unwrap_or_default(),
+            ..shared.clone()
+        };
         actions.push(Action::Create {
             kind: registry::PERSISTENT_VOLUME,
             object: writes::new_copy(*member, moving.clone(), context.view),

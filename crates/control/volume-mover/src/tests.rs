@@ -17,6 +17,7 @@ struct Cluster {
     base: TestCluster,
     mover: Mover,
     evicted: Vec<String>,
+    pulls: Vec<Pull>,
 }
 
 test_cluster_field!(Cluster);
@@ -35,9 +36,10 @@ fn volume_name(claim: &str) -> String {
 impl Cluster {
     /// With the nodes a, b and c. Only c has the label `fast`.
     fn new() -> Cluster {
-        let mut cluster = Cluster { base: TestCluster::default(), mover: Mover::default(), evicted: Vec::new() };
+        let mut cluster =
+            Cluster { base: TestCluster::default(), mover: Mover::default(), evicted: Vec::new(), pulls: Vec::new() };
         for (name, sized) in [("a", "10Gi"), ("b", "9Gi"), ("c", "3Gi")] {
-            let metadata = json!({"annotations": {"balsa.dev/capabilities": volume_moves::CAPABILITY}, "labels": {"fast": (name == "c").to_string()}});
+            let metadata = json!({"annotations": {"balsa.dev/capabilities": format!("{},{}", volume_moves::CAPABILITY, volume_moves::TRANSFERS)}, "labels": {"fast": (name == "c").to_string()}});
             let status = json!({
                 "allocatable": {"cpu": "4", "memory": "8Gi", "pods": "10"}, "capacity": {SIZED_RESOURCE: sized},
                 "conditions": [{"type": "Ready", "status": "True"}],
@@ -111,6 +113,7 @@ impl Cluster {
                     self.commit(txn);
                 }
             }
+            self.pulls.extend(round.pulls);
             for Eviction { pod, .. } in round.evictions {
                 self.evicted.push(pod.key.name.to_string());
                 self.remove(&key(registry::POD, &pod.key.name));
@@ -351,8 +354,12 @@ fn namespaces_take_turns_and_slow_moves_hold_no_node_for_long() {
         Vec::from_iter(claims.into_iter().filter(is_running)).join(" ")
     };
     assert_eq!(running(&cluster), "x/1 y/1");
-    let mut cancelled =
-        Cluster { base: cluster.base.clone(), mover: std::mem::take(&mut cluster.mover), evicted: Vec::new() };
+    let mut cancelled = Cluster {
+        base: cluster.base.clone(),
+        mover: std::mem::take(&mut cluster.mover),
+        evicted: Vec::new(),
+        pulls: Vec::new(),
+    };
     assert_eq!(running(cancelled.annotate("y/1", TO, None)), "x/1 z/1");
     cluster.now = cluster.now.plus_ms(600_000);
     assert_eq!(running(cluster.settle()), "x/1 y/1 z/1");
@@ -389,7 +396,7 @@ fn a_backup_replaces_a_volume_only_on_request_and_only_for_a_retired_node() {
 #[test]
 fn a_restore_in_place_stops_the_pods_only_after_the_download_and_happens_once() {
     let mut cluster = with_database();
-    let capabilities = format!("{},{}", volume_moves::CAPABILITY, backup::CAPABILITY);
+    let capabilities = format!("{},{},{}", volume_moves::CAPABILITY, volume_moves::TRANSFERS, backup::CAPABILITY);
     cluster.put(CLAIM, "data", json!({"metadata": {"annotations": {backup::SECRET: "s"}}}));
     assert!(cluster.annotate("data", REPLACE, Some("0123abcd")).status("data").message.contains("version 0.7"));
 
@@ -451,4 +458,100 @@ fn a_selector_for_the_old_host_blocks_the_move_unless_it_follows_the_volumes() {
         let status = cluster.annotate("data", FROM, Some("a")).status("data");
         assert_eq!((status.phase, status.to == "c"), (expected, follows == "true"), "{status:?}");
     }
+}
+
+#[test]
+fn the_claims_of_an_idle_workload_move_together_to_a_node_that_its_pods_may_use() {
+    let mut cluster = Cluster::new();
+    let volume = |claim: &str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
+    let spec = json!({"containers": [{"name": "c"}], "volumes": [volume("in"), volume("out")], "nodeSelector": {"fast": "true"}});
+    cluster.put(registry::NODE, "a", json!({"metadata": {"labels": {"fast": "true"}}}));
+    cluster.put(
+        registry::CRON_JOB,
+        "nightly",
+        json!({"spec": {"jobTemplate": {"spec": {"template": {"spec": spec}}}}}),
+    );
+    let templates = json!([{"metadata": {"name": "data"}}, {"metadata": {"name": "log"}}]);
+    cluster.put(registry::STATEFUL_SET, "db", json!({"spec": {"replicas": 0, "volumeClaimTemplates": templates}}));
+    let claims = ["in", "out", "data-db-0", "data-db-1", "log-db-1"];
+    claims.iter().for_each(|claim| cluster.claim(claim, LOCAL_DRIVER, "a"));
+    cluster.annotate("out", FROM, Some("a")).complete().annotate("log-db-1", TO, Some("b")).complete();
+    assert_eq!(claims.map(|claim| cluster.place(claim).0), ["c", "c", "a", "b", "b"]);
+}
+
+#[test]
+fn no_pod_stops_until_the_target_has_its_images() {
+    let mut cluster = with_database();
+    cluster.put(registry::POD, "db", json!({"spec": {"containers": [{"name": "c", "image": "db:1"}]}}));
+    cluster.annotate("data", TO, Some("b")).report(|moving| moving.is_copied = true);
+    assert_eq!((cluster.status("data").message.as_str(), cluster.pulls.len()), ("node b is pulling the image db:1", 1));
+    let answer = |cluster: &mut Cluster, result| {
+        let pull = cluster.pulls.pop().unwrap();
+        cluster.mover.record_pull(pull, result, cluster.base.now);
+        cluster.now = cluster.now.plus_ms(20_000);
+        cluster.settle();
+    };
+    answer(&mut cluster, Err("not found".into()));
+    assert_eq!(cluster.status("data").message, "node b cannot pull the image db:1: not found");
+    assert!(cluster.evicted.is_empty());
+    (1..8).for_each(|_| answer(&mut cluster, Err("not found".into())));
+    assert_eq!((cluster.status("data").phase, cluster.evicted.len()), (Stage::Failed, 0));
+    cluster.annotate("data", TO, Some("b")).report(|moving| moving.is_copied = true);
+    answer(&mut cluster, Ok(()));
+    assert_eq!(cluster.evicted, ["db"]);
+}
+
+#[test]
+fn the_target_keeps_room_for_the_pods_of_a_move() {
+    let mut cluster = with_database();
+    let large = json!([{"name": "c", "resources": {"requests": {"cpu": "3"}}}]);
+    cluster.put(registry::POD, "db", json!({"spec": {"containers": large, "schedulerName": scheduler::NAME}}));
+    let waiting =
+        json!({"spec": {"nodeName": null, "schedulerName": scheduler::NAME, "containers": large}, "status": null});
+    let mut model = Model::default();
+    let mut bound = |cluster: &Cluster| {
+        model.sync(&cluster.view());
+        let decisions = scheduler::place(&mut model, 10).into_iter();
+        Vec::from_iter(decisions.filter_map(|decision| match decision {
+            scheduler::Decision::Bind { pod, node } => Some(format!("{} {node}", pod.name)),
+            _ => None,
+        }))
+    };
+    for node in ["a", "c"] {
+        cluster.put(registry::NODE, node, json!({"spec": {"unschedulable": true}}));
+    }
+    cluster.annotate("data", TO, Some("b"));
+    cluster.pod("another", &[], waiting.clone());
+    assert_eq!(bound(&cluster), [""; 0]);
+    cluster.report(|moving| moving.is_copied = true).pod("db", &["data", "log"], waiting);
+    assert_eq!(bound(&cluster), [""; 0]);
+    cluster.finish(&[Duty::Send, Duty::Receive]).finish(&[Duty::Adopt]);
+    assert_eq!(bound(&cluster), ["db b"]);
+}
+
+#[test]
+fn a_node_without_rsync_or_space_is_no_target() {
+    let mut cluster = Cluster::new();
+    cluster.claim("data", LOCAL_DRIVER, "a");
+    cluster.put(
+        registry::NODE,
+        "b",
+        json!({"metadata": {"annotations": {"balsa.dev/capabilities": volume_moves::CAPABILITY}}}),
+    );
+    cluster.put(registry::NODE, "c", json!({"status": {"capacity": {SIZED_RESOURCE: "0"}}}));
+    let why = cluster.annotate("data", FROM, Some("a")).status("data").message;
+    assert!(why.contains("b: it needs rsync") && why.contains("c: ") && why.contains("storage"), "{why}");
+}
+
+#[test]
+fn a_full_node_loses_an_old_copy_early_only_if_the_claim_has_a_backup() {
+    let mut cluster = Cluster::new();
+    cluster.claim("data", LOCAL_DRIVER, "a");
+    cluster.annotate("data", TO, Some("b")).complete();
+    cluster.put(registry::NODE, "a", json!({"status": {"conditions": [{"type": "DiskPressure", "status": "True"}]}}));
+    assert_eq!(cluster.settle().discarded(), [""; 0]);
+    let mut claim = cluster.object(CLAIM, "data");
+    backup::Status { id: "0123abcd".into(), ..Default::default() }.store(&mut claim);
+    cluster.put(CLAIM, "data", claim);
+    assert_eq!(cluster.settle().discarded(), ["a"]);
 }

@@ -65,6 +65,25 @@ fn a_worker_pulls_with_the_rights_of_its_pods() {
 }
 
 #[test]
+fn the_target_of_a_move_pulls_for_the_pods_of_its_volume() {
+    let cluster = Cluster::new(1, LIMITS);
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec = json!({"nodeName": "source", "volumes": volumes, "containers": [{"image": "balsa.internal/a/web:1"}]});
+    cluster.create(registry::POD, "a", "p", json!({"spec": spec}));
+    let may_pull = |node: &str| {
+        crate::access::authorize_node(&cluster.front.store.view(), node, None, &"a/web".parse().unwrap()).is_ok()
+    };
+    assert!(!may_pull("target"));
+    let metadata = json!({"name": "copy", "uid": "copy", "annotations": {objects::storage::SELECTED_NODE: "target"}});
+    let mut copy = json!({"metadata": metadata, "spec": {"claimRef": {"namespace": "a", "name": "data"}}});
+    let request = volume_moves::Request::To("target".into());
+    volume_moves::Move::new("1", ("data", &request), ("source", "target"), 0).store(&mut copy);
+    let key = Key::new(registry::PERSISTENT_VOLUME, "", "copy");
+    cluster.apply(Op::Create { key, object: objects::record::encode(&copy) });
+    assert_eq!(["target", "other"].map(may_pull), [true, false]);
+}
+
+#[test]
 fn only_an_address_of_the_master_names_an_image() {
     let cluster = Cluster::new(1, LIMITS);
     grant(&cluster, "b", &["*"], &[]);

@@ -218,6 +218,7 @@ pub(crate) fn render(state: &State, page: Page) -> String {
         Page::Pods => pod_list(&state.pods),
         Page::Network | Page::NetworkCheck => paths::page(state, page == Page::NetworkCheck),
         Page::Volumes => objects::json!(crate::volumes::usage::of_built_in(&state.options.dir)).to_string(),
+        Page::VolumeNeeds => objects::json!(crate::volumes::usage::needs(&state.options.dir)).to_string(),
         Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", state.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured()).to_string(),
     }

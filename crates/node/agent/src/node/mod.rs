@@ -299,11 +299,13 @@ pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, ha
 pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features) -> Vec<String> {
     use objects::kinds::node as known;
     let network = options.network.as_ref();
+    let can_move = options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some();
     let all = [
         (known::CAPABILITY_FEED, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
-        (volume_moves::CAPABILITY, options.host.kubelet_dir.is_some() && options.runtime.cgroup_of_jobs().is_some()),
+        (volume_moves::CAPABILITY, can_move),
+        (volume_moves::TRANSFERS, can_move && disks::has_rsync()),
         (
             objects::volumes::backup::CAPABILITY,
             options.host.api_client.is_some() && options.runtime.cgroup_of_jobs().is_some(),

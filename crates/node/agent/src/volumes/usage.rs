@@ -10,6 +10,9 @@ use std::path::Path;
 /// The usage of what cannot be measured, and the most that is reported: 1 PiB. It exceeds limits, and sums of it fit.
 const UNMEASURABLE: u64 = 1 << 50;
 
+/// One measurement of all built-in volumes runs at a time.
+static MEASURING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 /// The limited `emptyDir`s of a pod: their names.
 pub(crate) fn limited(pod: &Value) -> Vec<String> {
     let has_limit =
@@ -27,15 +30,27 @@ pub(crate) fn total(dir: &Path, names: &[String]) -> i64 {
     measure(dir, names).into_values().fold(0, i64::saturating_add).min(UNMEASURABLE as i64)
 }
 
-/// The bytes on disk of each built-in volume, by its handle. One measurement runs at a time.
+/// The bytes on disk of each built-in volume, by its handle.
 pub(crate) fn of_built_in(data: &Path) -> BTreeMap<String, i64> {
-    static MEASURING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _measuring = MEASURING.lock();
     let store = disks::Store::in_data_dir(data);
     let measure = |handle: String| {
         let path = store.locate(&handle).ok()??;
         let meta = path.metadata().ok()?;
         Some((handle, if meta.is_dir() { below(&path) } else { meta.blocks().saturating_mul(512).cast_signed() }))
+    };
+    store.handles().unwrap_or_default().into_iter().filter_map(measure).collect()
+}
+
+/// The space that a copy of each built-in volume needs, by its handle. It leaves out those that cannot be measured. This
+/// must run on a thread for blocking work.
+pub(crate) fn needs(data: &Path) -> BTreeMap<String, volume_moves::Need> {
+    let _measuring = MEASURING.lock();
+    let store = disks::Store::in_data_dir(data);
+    let measure = |handle: String| {
+        let (path, room_bytes) = tokio::runtime::Handle::current().block_on(store.files_and_room(&handle)).ok()??;
+        let bytes = Some(below(&path).cast_unsigned()).filter(|bytes| *bytes < UNMEASURABLE)?;
+        Some((handle, volume_moves::Need { bytes, room_bytes }))
     };
     store.handles().unwrap_or_default().into_iter().filter_map(measure).collect()
 }
