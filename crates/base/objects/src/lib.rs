@@ -22,6 +22,7 @@ pub mod json;
 mod json_path;
 pub mod key;
 pub mod kinds;
+pub mod maintenance;
 pub mod meaning;
 pub mod needs;
 pub mod node_failure;

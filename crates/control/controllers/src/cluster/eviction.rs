@@ -7,6 +7,7 @@ use super::node::NOT_READY_AFTER_MS;
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Plan};
 use objects::kinds::lifecycle::is_evicted_by_taint;
+use objects::maintenance::DRAINED;
 use objects::node_failure::{
     self, DEFAULT_TOLERATION_S, NOT_READY, OWN_TOLERATIONS, STATELESS_TOLERATION_S, UNREACHABLE, has_default_form,
 };
@@ -62,9 +63,12 @@ pub(super) fn evict(
         let pod = pod_record.value();
         // A pod on a local volume could not start anywhere else, so it waits for its node. An operator has replicas
         // elsewhere, and may fail over only once the pod is deleted.
+        // A drain has left a pod with data here on purpose, however long the reboot takes.
+        let was_left = || node.annotation(DRAINED).is_some() && !node_failure::is_stateless(pod_record, context.view);
         let is_pinned = is_active(pod_record)
             && !has_operator(pod_record, context)
-            && objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
+            && (was_left()
+                || objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value())));
         let applying = taints.iter().filter(|taint| !(is_pinned && is_health(**taint)));
         match applying.filter_map(|taint| leaves_at(pod_record, *taint, at_fault_since, context)).min() {
             None => {}

@@ -80,6 +80,15 @@ fn a_replica_with_a_volume_of_its_image_is_not_stateless() {
 }
 
 #[test]
+fn a_pod_with_data_waits_for_its_drained_node() {
+    let (mut cluster, key) = Cluster::with_workload(registry::DEPLOYMENT, json!({}), json!({}));
+    cluster.change(&key, |pod| api::set_condition(pod, json!({"type": HOLDS_IMAGE_VOLUME, "status": "True"})));
+    let annotations = json!({objects::maintenance::DRAINED: "{}"});
+    cluster.change(&Key::new(registry::NODE, "", "a"), |node| node.set("metadata.annotations", annotations));
+    assert_eq!(cluster.seconds_until_evicted(&key), i64::MAX);
+}
+
+#[test]
 fn the_stored_default_of_level_6_is_not_a_pods_own_choice() {
     let (mut cluster, key) = Cluster::with_workload(registry::POD, json!({}), json!({}));
     cluster.change(&key, |pod| Pod::edit(pod).spec().tolerations().set(json!([toleration(3)])));

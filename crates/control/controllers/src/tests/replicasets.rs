@@ -298,3 +298,30 @@ fn pods_that_their_node_rejects_are_replaced_ever_more_slowly() {
     }
     assert_eq!(attempts, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 767]);
 }
+
+#[test]
+fn a_pod_that_is_replaced_first_stays_until_its_replacement_is_ready() {
+    let mut cluster = with_set(1);
+    let old = cluster.keys(registry::POD).remove(0);
+    cluster.run_pod(&old);
+    let mark = |cluster: &mut Cluster, value: &str| {
+        cluster.change(&old, |pod| {
+            drop(pod.object("metadata.labels").insert(objects::maintenance::REPLACE_FIRST.into(), value.into()))
+        });
+        cluster.settle();
+    };
+    let active = |cluster: &Cluster| {
+        let view = cluster.view();
+        Vec::from_iter(
+            view.list(registry::POD, "", None).filter(|pod| pod.header.deletion.is_none()).map(|pod| pod.key.clone()),
+        )
+    };
+    mark(&mut cluster, "true");
+    assert_eq!(active(&cluster).len(), 1, "only the pod's UID counts");
+    let uid = cluster.get(&old).unwrap().text("metadata.uid").to_string();
+    mark(&mut cluster, &uid);
+    assert_eq!(active(&cluster).len(), 2);
+    let new = active(&cluster).into_iter().find(|pod| *pod != old).unwrap();
+    cluster.run_pod(&new);
+    assert_eq!(active(cluster.settle()), [new]);
+}

@@ -5,8 +5,9 @@
 use crate::workloads::burst;
 use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
+use objects::maintenance::is_replaced_first;
 use objects::selector::Selector;
-use objects::views::{ConditionStatus, Pod, PodTemplateSpec};
+use objects::views::{ConditionStatus, Pod, PodTemplateSpec, Workload};
 use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, node_failure, registry};
 use state::View;
 use std::cmp::Reverse;
@@ -76,6 +77,11 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut active = claim(&record, &selector, registry::POD, is_active, context.view, &mut plan);
     active.retain(|pod| is_active(pod));
     let failure = match record.header.deletion {
+        None if active.iter().any(|pod| is_replaced_first(pod)) => {
+            let (replaced, staying): (Vec<_>, Vec<_>) = active.iter().cloned().partition(|pod| is_replaced_first(pod));
+            delete_replaced(&record, &replaced, &staying, context, &mut plan);
+            scale(&record, &set, &staying, context, &mut plan)
+        }
         None => scale(&record, &set, &active, context, &mut plan),
         Some(_) => None,
     };
@@ -132,6 +138,27 @@ fn scale(
         }
     }
     None
+}
+
+/// A pod that a drain replaces stays for as long as the set has too few available pods without it.
+fn delete_replaced(
+    set: &Arc<Record>,
+    replaced: &[Arc<Record>],
+    staying: &[Arc<Record>],
+    context: &Context,
+    plan: &mut Plan,
+) {
+    let spec = set.view::<Workload>().spec();
+    let min_ready_ms = spec.min_ready_seconds().unwrap_or(0).saturating_mul(1000);
+    let is_available = |pod: &&Arc<Record>| {
+        ready_since(pod.view()).is_some_and(|since| min_ready_ms == 0 || context.now.since_ms(since) >= min_ready_ms)
+    };
+    let n_wanted = usize::try_from(spec.replicas().unwrap_or(1)).unwrap_or(0);
+    let n_needed = n_wanted.saturating_sub(staying.iter().filter(is_available).count());
+    for pod in to_delete(set, replaced, context).into_iter().take(replaced.len().saturating_sub(n_needed)) {
+        plan.delete(&pod, None);
+        plan.tell(set, COMPONENT, Event::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.key.name)), context);
+    }
 }
 
 /// The terminating pods of a `Recreate` Deployment that can still write to a volume. Their replacements wait for them.
