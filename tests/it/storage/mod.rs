@@ -7,6 +7,7 @@ mod csi;
 mod driver;
 mod full_volumes;
 mod interruptions;
+mod maintenance;
 mod move_interruptions;
 mod moves;
 mod repositories;

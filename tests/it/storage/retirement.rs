@@ -19,12 +19,12 @@ const DATABASE_PORT: u16 = 30_432;
 const WEB_PORT: u16 = 30_080;
 const CLAIM: &str = "data-db-0";
 
-struct Site<'a> {
+pub(super) struct Site<'a> {
     cluster: &'a Cluster,
     /// The directory of PostgreSQL's programs.
     bin: String,
-    /// The address of a host that stays.
-    entry: String,
+    /// The address of a host that is up.
+    entry: Box<dyn Fn() -> String + Sync + 'a>,
 }
 
 fn prefer(template: &mut Value, node: &str) {
@@ -53,7 +53,16 @@ fn postgres_of(cluster: &Cluster, node: &str) -> usize {
 impl Site<'_> {
     /// Starts the database, and both pods of the site, on `node`.
     fn start<'a>(cluster: &'a Cluster, node: &str) -> Site<'a> {
-        let entry = cluster.config("worker-4")["address"].as_str().unwrap().into();
+        let entry = cluster.config("worker-4")["address"].as_str().unwrap().to_string();
+        Site::start_with(cluster, node, 2, Box::new(move || entry.clone()))
+    }
+
+    pub(super) fn start_with<'a>(
+        cluster: &'a Cluster,
+        node: &str,
+        n_replicas: usize,
+        entry: Box<dyn Fn() -> String + Sync + 'a>,
+    ) -> Site<'a> {
         let site = Site { cluster, bin: load_image(cluster), entry };
         cluster.put("ConfigMap", "users", json!({"data": {"passwd": "postgres:x:999:999::/:/bin/sh\n"}}));
         for (name, port, node_port) in [("db", 5432, DATABASE_PORT), ("web", 8080, WEB_PORT)] {
@@ -88,10 +97,10 @@ impl Site<'_> {
         cluster.put(
             "Deployment",
             "web",
-            json!({"spec": {"replicas": 2, "selector": selector("web"), "template": web}}),
+            json!({"spec": {"replicas": n_replicas, "selector": selector("web"), "template": web}}),
         );
         eventually("the pods", || {
-            assert_eq!(cluster.running().len(), 3);
+            assert_eq!(cluster.running().len(), n_replicas + 1);
             assert!(site.sql("select 1").is_some());
             assert!(site.request().is_ok());
         });
@@ -100,9 +109,9 @@ impl Site<'_> {
         site
     }
 
-    fn client(&self, program: &str, arguments: &[&str]) -> Output {
+    pub(super) fn client(&self, program: &str, arguments: &[&str]) -> Output {
         let mut command = Command::new("timeout");
-        command.arg("60").arg(format!("{}/{program}", self.bin)).args(arguments).env("PGHOST", &self.entry);
+        command.arg("60").arg(format!("{}/{program}", self.bin)).args(arguments).env("PGHOST", (self.entry)());
         command.env("PGPORT", DATABASE_PORT.to_string()).envs([
             ("PGUSER", "app"),
             ("PGDATABASE", "postgres"),
@@ -118,7 +127,7 @@ impl Site<'_> {
     }
 
     fn request(&self) -> std::io::Result<()> {
-        let (address, timeout) = (SocketAddr::new(self.entry.parse().unwrap(), WEB_PORT), Duration::from_secs(5));
+        let (address, timeout) = (SocketAddr::new((self.entry)().parse().unwrap(), WEB_PORT), Duration::from_secs(5));
         let (mut stream, mut response) = (TcpStream::connect_timeout(&address, timeout)?, String::new());
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(b"GET /hostname HTTP/1.0\r\n\r\n")?;
@@ -138,7 +147,7 @@ impl Site<'_> {
     }
 
     /// The rows whose commit was acknowledged, and the results of the site's requests.
-    fn under_load(&self, work: impl FnOnce()) -> (Vec<u32>, Vec<std::io::Result<()>>) {
+    pub(super) fn under_load(&self, work: impl FnOnce()) -> (Vec<u32>, Vec<std::io::Result<()>>) {
         let is_over = AtomicBool::new(false);
         let until_over = |pause_ms| {
             (0..).take_while({
@@ -162,15 +171,24 @@ impl Site<'_> {
         })
     }
 
-    fn check_database(&self) {
+    pub(super) fn check_database(&self) {
         let checked = self.client("pg_amcheck", &["--install-missing", "--heapallindexed"]);
         assert!(checked.status.success(), "{checked:?}");
         let is_balanced = "select (select sum(abalance) from pgbench_accounts) = (select coalesce(sum(delta), 0) from pgbench_history)";
         assert_eq!(self.sql(is_balanced).unwrap(), "t");
     }
 
+    pub(super) fn check_rows(&self, acknowledged: &[u32]) {
+        let stored =
+            Vec::from_iter(self.sql("select id from events").unwrap().lines().map(|id| id.parse::<u32>().unwrap()));
+        assert!(
+            acknowledged.len() > 10 && acknowledged.iter().all(|id| stored.contains(id)),
+            "{acknowledged:?} {stored:?}"
+        );
+    }
+
     /// Waits until the database responds, and the load has inserted `n` more rows.
-    fn until_more_rows(&self, n: u32) {
+    pub(super) fn until_more_rows(&self, n: u32) {
         let count = || self.sql("select count(*) from events")?.parse::<u32>().ok();
         let earlier = eventually("the database", count);
         eventually("more rows", || count().filter(|now| *now >= earlier + n));
@@ -221,9 +239,7 @@ fn a_host_is_retired_under_load() {
         site.follow("Retire a host", &node);
         site.until_more_rows(11);
     });
-    let stored =
-        Vec::from_iter(site.sql("select id from events").unwrap().lines().map(|id| id.parse::<u32>().unwrap()));
-    assert!(rows.len() > 10 && rows.iter().all(|id| stored.contains(id)), "{rows:?} {stored:?}");
+    site.check_rows(&rows);
     assert!(
         requests.len() > 100 && requests.iter().all(Result::is_ok),
         "{:?}",

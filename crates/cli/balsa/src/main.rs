@@ -158,7 +158,7 @@ enum Command {
     )]
     #[command(subcommand)]
     Volume(volumes_and_nodes::VolumeVerb),
-    /// Retire a host, with its volumes.
+    /// Drain a host for a reboot, or retire it.
     #[command(after_help = "Examples:\n  balsa node retire host-3")]
     #[command(subcommand)]
     Node(retire::Verb),

@@ -13,7 +13,7 @@ use objects::volumes::{JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, is_built_in};
 use protos::cluster as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use volume_commands::api::{Api, Name, node_path};
+use volume_commands::api::{Api, Name};
 use volume_moves::{Move, Phase};
 
 #[derive(Default)]
@@ -25,15 +25,14 @@ pub(crate) struct Host {
     pub(crate) status: pb::StatusResponse,
     /// Those that are ready and not cordoned.
     pub(crate) other_nodes: Vec<Value>,
+    /// The other nodes that are not ready, or drained.
+    pub(crate) absent_nodes: Vec<Value>,
     pub(crate) ready_nodes: BTreeSet<String>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) pods: Vec<Value>,
-    pub(crate) budgets: Vec<Value>,
     pub(crate) snapshots: Vec<Name>,
     /// By claim, what its last move has left on another node.
     pub(crate) old_copies: BTreeMap<Name, Move>,
-    /// The bytes that are used in the file system of each mounted claim.
-    pub(crate) usage: BTreeMap<Name, u64>,
 }
 
 /// A PersistentVolume whose data is on the host.
@@ -57,13 +56,17 @@ pub(crate) fn is_ready(node: &Value) -> bool {
     Node::of(node).status().conditions().is_true("Ready")
 }
 
+pub(crate) fn is_healthy(master: &pb::Member) -> bool {
+    master.reachable != Some(false) && master.caught_up != Some(false)
+}
+
 fn is_same_host(node: &Value, master: &pb::Member) -> bool {
     let address = master.api_addr.parse::<SocketAddr>().map(|address| address.ip());
     Object::of(node).name() == master.name
         || address.is_ok_and(|address| !address.is_loopback() && internal_addresses(node).contains(&address))
 }
 
-pub(crate) fn labels(object: &Value) -> objects::selector::Labels {
+fn labels(object: &Value) -> objects::selector::Labels {
     Object::of(object).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
 
@@ -151,16 +154,21 @@ fn snapshots(api: &Api, node: &str) -> Result<Vec<Name>> {
     Ok(own.map(name).collect())
 }
 
-/// From the kubelet's summary, which is no Kubernetes object.
-fn usage(summary: &Value) -> BTreeMap<Name, u64> {
-    fn items<'a>(holder: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-        holder.get(key).and_then(Value::as_array).into_iter().flatten()
-    }
-    let entry = |volume: &Value| {
-        let text = |key: &str| Some(volume.get("pvcRef")?.get(key)?.as_str()?.to_string());
-        Some((Name { namespace: text("namespace")?, name: text("name")? }, volume.get("usedBytes")?.as_u64()?))
+/// Whether the master has a `backup` section, and neither another master nor a bucket would continue the backups.
+pub(crate) fn has_only_backup_setting(api: &Api, host: &Host) -> Result<bool> {
+    let Some(master) = &host.master else { return Ok(false) };
+    let has_section = |member: &pb::Member| {
+        let status = connection::cluster_status(&api.access.at(&member.api_addr)).ok()?;
+        status.has_backup_section
     };
-    items(summary, "pods").flat_map(|pod| items(pod, "volume")).filter_map(entry).collect()
+    let mut others = host.status.members.iter().filter(|other| other.id != master.id);
+    // A master that does not say is judged by the last backup.
+    let has_written = host.status.backup.as_ref().is_some_and(|backup| backup.by == master.name);
+    if !has_section(master).unwrap_or(has_written) || others.any(|other| has_section(other) == Some(true)) {
+        return Ok(false);
+    }
+    Ok(host.status.feature_level < crate::copies::LEVEL
+        || !volume_commands::choice::catalog(api, "default", "default")?.has_bucket)
 }
 
 impl Host {
@@ -180,9 +188,9 @@ impl Host {
         let is_usable = |other: &Value| {
             is_ready(other) && !Node::of(other).spec().unschedulable() && Object::of(other).name() != name
         };
-        let summary = node
-            .filter(|node| is_ready(node))
-            .and_then(|_| api.try_get(&format!("{}/proxy/stats/summary", node_path(name))));
+        let others = nodes.iter().filter(|other| Object::of(other).name() != name);
+        let absent_nodes =
+            others.filter(|other| !is_ready(other) || crate::cordon::is_drained(other)).cloned().collect();
         Ok(Host {
             name: name.into(),
             node: node.cloned(),
@@ -196,9 +204,8 @@ impl Host {
             old_copies: old_copies(&api.list(&inventory::resource("PersistentVolume"))?, name)?,
             volumes: volumes(api, name)?,
             pods: api.pods_on(name)?,
-            budgets: api.list(&inventory::resource("PodDisruptionBudget"))?,
             snapshots: snapshots(api, name)?,
-            usage: usage(&summary.unwrap_or_default()),
+            absent_nodes,
             status,
         })
     }

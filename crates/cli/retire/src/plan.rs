@@ -1,23 +1,23 @@
-//! The plan of a retirement: what happens to each part of the host, what would be lost, and what blocks it. Pure.
+//! The plan of a drain or a retirement: what happens to each part of the host, what would be lost, and what blocks it. Pure.
 
 use crate::copies::{Copies, Copy};
 use crate::drain::must_leave;
-use crate::host::{Host, Role, is_ready, labels};
-use anyhow::Result;
+use crate::forecast::{Fate, Forecast, Goal, PodFate};
+use crate::host::{Host, Role, is_healthy, is_ready};
+use anyhow::{Result, ensure};
 use cli_support::progress::size;
-use inventory::pods;
-use objects::selector::Selector;
-use objects::views::{Object, PersistentVolume, Pod, PodDisruptionBudget};
-use objects::volumes::SIZED_DRIVER;
+use objects::views::{Object, PersistentVolume};
 use objects::{Timestamp, Value};
 use protos::observe::MovePlan;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use volume_commands::api::Name;
-use volume_moves::{Request, Stage};
+use volume_moves::{Need, Request, Stage};
 
 #[derive(Default)]
 pub(crate) struct Plan {
-    is_lost: bool,
+    /// `None` for a lost host.
+    pub(crate) goal: Option<Goal>,
+    pub(crate) forecast: Forecast,
     volumes: Vec<String>,
     /// With `--lost`: where the data of each claim comes from.
     pub(crate) copies: Copies,
@@ -25,7 +25,7 @@ pub(crate) struct Plan {
     pub(crate) returning: Vec<Name>,
     notes: BTreeSet<String>,
     /// They need `--force`.
-    pub(crate) losses: Vec<String>,
+    pub(crate) losses: BTreeSet<String>,
     pub(crate) blockers: BTreeSet<String>,
 }
 
@@ -38,71 +38,121 @@ fn tolerated(n_voters: usize) -> usize {
     n_voters.saturating_sub(1) / 2
 }
 
-fn has_controller(pod: &Value) -> bool {
-    Object::of(pod).metadata().owner_references().iter().any(|owner| owner.controller() == Some(true))
-}
-
-/// Whether a budget allows no eviction even when all its pods are healthy.
-fn never_allows(budget: PodDisruptionBudget, pod: &Value) -> bool {
-    budget.namespace() == Object::of(pod).namespace()
-        && budget.status().expected_pods() <= budget.status().desired_healthy()
-        && Selector::from_object(&budget.spec().selector().tree())
-            .is_some_and(|selector| selector.matches(&labels(pod)))
+fn pod_line(PodFate { name, fate, .. }: &PodFate) -> String {
+    match fate {
+        Fate::FollowsVolume { to } => format!("{name} restarts on {to}, with its volume"),
+        Fate::ReplacedFirst { to } => format!("{name} is replaced on {to} before it stops"),
+        Fate::Evicted { to: Some(to) } => format!("{name} stops, and is then replaced on {to}"),
+        Fate::Evicted { to: None } => format!("{name} stops, and no other node takes it meanwhile"),
+        Fate::Awaited => format!("{name} belongs to a Job, and gets 10 min to finish"),
+        Fate::Stays { why } => format!("{name} stays, and stops with the host, because {why}"),
+    }
 }
 
 impl Plan {
-    pub(crate) fn of(
+    pub(crate) fn of(host: &Host, goal: Goal, needs: &BTreeMap<String, Need>, mut forecast: Forecast) -> Plan {
+        let mut plan = Plan {
+            goal: Some(goal),
+            notes: std::mem::take(&mut forecast.notes),
+            losses: std::mem::take(&mut forecast.losses),
+            blockers: std::mem::take(&mut forecast.blockers),
+            forecast,
+            ..Plan::default()
+        };
+        for (claim, volume) in host.claims() {
+            let name = Name::of(claim);
+            let need = needs.get(PersistentVolume::of(volume).spec().csi().volume_handle());
+            let used = need.map(|need| format!(", {} used", size(need.bytes))).unwrap_or_default();
+            let outcome = match plan.forecast.moves.iter().find(|one| one.claims.contains(&name)) {
+                Some(planned) => planned.to.as_ref().map_or("is blocked".into(), |to| format!("moves to {to}")),
+                None => "stays".into(),
+            };
+            plan.volumes.push(format!("{name} ({}{used}) {outcome}", capacity(volume)));
+        }
+        plan.check_node(host);
+        if goal == Goal::Retire {
+            plan.check_master(host);
+            plan.check_data(host);
+        } else {
+            plan.check_other_hosts(host);
+        }
+        plan
+    }
+
+    pub(crate) fn of_lost(
         host: &Host,
-        is_lost: bool,
         copies: Copies,
         now: Timestamp,
         predict: impl Fn(&Name) -> Result<MovePlan>,
     ) -> Result<Plan> {
-        let mut plan = Plan { is_lost, copies, ..Plan::default() };
-        plan.check_master(host);
-        plan.check_node(host);
+        let mut plan = Plan { copies, ..Plan::default() };
+        if host.node.as_ref().is_some_and(is_ready) {
+            plan.blockers.insert(format!("node {} is ready; switch the host off, or omit --lost", host.name));
+        }
         for (claim, volume) in host.claims() {
-            let name = Name::of(claim);
-            // A `local` volume shares its file system with the rest of the node.
-            let is_sized = PersistentVolume::of(volume).spec().csi().driver() == SIZED_DRIVER;
-            let used = if is_sized { host.usage.get(&name) } else { None };
-            let used = used.map(|bytes| format!(", {} used", size(*bytes))).unwrap_or_default();
-            let start = format!("{name} ({}{used})", capacity(volume));
-            if is_lost {
-                plan.add_restore(claim, start, now, &predict)?
-            } else {
-                plan.add_move(&name, start, predict(&name)?)
-            }
+            plan.add_restore(claim, format!("{} ({})", Name::of(claim), capacity(volume)), now, &predict)?;
         }
-        for volume in &host.volumes {
-            match &volume.role {
-                Role::Fixed => {
-                    let (name, capacity) = (Object::of(&volume.object).name(), capacity(&volume.object));
-                    plan.losses.push(format!(
-                        "the PersistentVolume {name} ({capacity}), which has no claim or no built-in class"
-                    ));
-                }
-                Role::Arriving(claim) if !is_lost => {
-                    plan.blockers.insert(format!(
-                        "{claim} is being moved to this node; run `balsa volume move {claim} --cancel`"
-                    ));
-                }
-                Role::Arriving(_) | Role::Claimed(_) | Role::Disposable => {}
-            }
-        }
-        plan.losses.extend(host.snapshots.iter().map(|name| format!("the snapshot {name}")));
+        plan.check_master(host);
+        plan.check_data(host);
+        let has_controller = |pod: &Value| objects::node_failure::controller_of(objects::views::Pod::of(pod)).is_some();
         let bare = host.pods.iter().filter(|pod| must_leave(pod) && !has_controller(pod));
         plan.losses.extend(bare.map(|pod| format!("the pod {}, which has no controller", Name::of(pod))));
         Ok(plan)
     }
 
-    fn add_move(&mut self, claim: &Name, start: String, predicted: MovePlan) {
-        let outcome =
-            if predicted.blockers.is_empty() { format!("moves to {}", predicted.to) } else { "is blocked".into() };
-        self.volumes.push(format!("{start} {outcome}"));
-        self.blockers.extend(predicted.blockers.iter().map(|why| format!("{claim}: {why}")));
-        self.notes.extend(predicted.delays.iter().map(|why| format!("{claim} will wait, because {why}")));
-        self.notes.extend(predicted.warnings.iter().map(|what| format!("in namespace {}, {what}", claim.namespace)));
+    fn is_lost(&self) -> bool {
+        self.goal.is_none()
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.forecast.moves.is_empty() || self.forecast.pods.iter().any(|pod| !matches!(pod.fate, Fate::Stays { .. }))
+    }
+
+    /// `state` says what has been done so far.
+    pub(crate) fn check(&self, name: &str, accepts_losses: bool, state: &str) -> Result<()> {
+        let done = if matches!(self.goal, Some(Goal::Drain { .. })) { "drained" } else { "retired" };
+        ensure!(self.blockers.is_empty(), "{name} cannot be {done} until the blockers are resolved; {state}");
+        ensure!(
+            self.losses.is_empty() || accepts_losses,
+            "{name} cannot be {done} without the losses in its plan; remove their causes, or pass --force; {state}"
+        );
+        Ok(())
+    }
+
+    /// What no move takes along.
+    fn check_data(&mut self, host: &Host) {
+        for volume in host.volumes.iter().filter(|volume| matches!(volume.role, Role::Fixed)) {
+            let name = Object::of(&volume.object).name();
+            let capacity = capacity(&volume.object);
+            self.losses
+                .insert(format!("the PersistentVolume {name} ({capacity}), which has no claim or no built-in class"));
+        }
+        self.losses.extend(host.snapshots.iter().map(|name| format!("the snapshot {name}")));
+    }
+
+    /// A host that is drained counts as down, because its reboot can start at any time.
+    fn check_other_hosts(&mut self, host: &Host) {
+        for node in &host.absent_nodes {
+            let name = Object::of(node).name();
+            self.losses.insert(if is_ready(node) {
+                format!("a second host, because {name} is drained; run `balsa node resume {name}` first")
+            } else {
+                format!("a second host, because node {name} is not ready")
+            });
+        }
+        let own = host.master.as_ref();
+        let voters = host.status.members.iter().filter(|member| member.voter);
+        let others = Vec::from_iter(voters.filter(|member| own.is_none_or(|own| own.id != member.id)));
+        for master in others.iter().filter(|master| !is_healthy(master)) {
+            self.losses.insert(format!("a second host, because the master {} is down or behind", master.name));
+        }
+        let n_healthy = others.iter().filter(|master| is_healthy(master)).count();
+        let n_voters = others.len() + 1;
+        if own.is_some_and(|own| own.voter) && n_healthy <= n_voters / 2 {
+            self.losses.insert(format!(
+                "the quorum while the host is down, because only {n_healthy} of {n_voters} masters remain"
+            ));
+        }
     }
 
     fn add_restore(
@@ -148,15 +198,14 @@ impl Plan {
 
     fn check_master(&mut self, host: &Host) {
         let Some(master) = &host.master else { return };
-        if self.is_lost && master.reachable != Some(false) {
+        if self.is_lost() && master.reachable != Some(false) {
             self.blockers.insert(format!("the master {} is running; switch the host off, or omit --lost", master.name));
         }
         if !master.voter {
             return;
         }
         let others = Vec::from_iter(host.status.members.iter().filter(|member| member.voter && member.id != master.id));
-        let n_healthy =
-            others.iter().filter(|one| one.reachable != Some(false) && one.caught_up != Some(false)).count();
+        let n_healthy = others.iter().filter(|one| is_healthy(one)).count();
         if others.is_empty() {
             self.blockers.insert(format!("{} is the only master; join another first", master.name));
         } else if n_healthy <= others.len() / 2 {
@@ -171,62 +220,41 @@ impl Plan {
     }
 
     fn check_node(&mut self, host: &Host) {
-        let (name, is_up) = (&host.name, host.node.as_ref().is_some_and(is_ready));
-        let leaving = Vec::from_iter(host.pods.iter().filter(|pod| must_leave(pod)));
-        if self.is_lost {
-            if is_up {
-                self.blockers.insert(format!("node {name} is ready; switch the host off, or omit --lost"));
-            }
-            return;
+        let name = &host.name;
+        if !host.node.as_ref().is_some_and(is_ready) && self.has_work() {
+            let or_lost = if self.goal == Some(Goal::Retire) { ", or pass --lost if it will not return" } else { "" };
+            self.blockers.insert(format!("node {name} is not ready; start it{or_lost}"));
         }
-        if !is_up && (!leaving.is_empty() || host.claims().next().is_some()) {
-            self.blockers.insert(format!("node {name} is not ready; start it, or pass --lost if it will not return"));
-        }
-        if !leaving.is_empty() && host.other_nodes.is_empty() {
+        if self.goal == Some(Goal::Retire) && self.has_work() && host.other_nodes.is_empty() {
             self.blockers.insert("no other node is ready for the pods; join another host first".into());
         }
-        leaving.iter().filter(|pod| has_controller(pod)).for_each(|pod| self.check_pod(pod, host));
-        for budget in host.budgets.iter().map(PodDisruptionBudget::of) {
-            if let Some(pod) = leaving.iter().find(|pod| never_allows(budget, pod)) {
-                let (budget, pod) = (budget.name(), Name::of(pod));
-                self.blockers.insert(format!(
-                    "PodDisruptionBudget {budget} never allows the eviction of pod {pod}; relax the budget"
-                ));
+        for volume in &host.volumes {
+            if let Role::Arriving(claim) = &volume.role {
+                self.blockers
+                    .insert(format!("{claim} is being moved to this node; run `balsa volume move {claim} --cancel`"));
             }
-        }
-    }
-
-    /// The plan of a move covers the pods of its claims.
-    fn check_pod(&mut self, pod: &Value, host: &Host) {
-        let (name, spec) = (Name::of(pod), Pod::of(pod).spec());
-        let moves = |claim: &str| {
-            host.claims()
-                .any(|(own, _)| Name::of(own) == Name { namespace: name.namespace.clone(), name: claim.into() })
-        };
-        if pods::claims(spec).any(moves) {
-            return;
-        }
-        self.notes.extend(pods::host_paths(spec).map(|path| format!("the host path {path} of pod {name} stays here")));
-        let choice = objects::needs::NodeChoice::of(spec);
-        let allows = |node: &Value| choice.allows(Object::of(node).name(), &labels(node));
-        if !host.other_nodes.is_empty() && !host.other_nodes.iter().any(allows) {
-            self.losses.push(format!("the pod {name}, whose node selector or affinity allows no other node"));
         }
     }
 
     pub(crate) fn lines(&self, host: &Host) -> Vec<String> {
-        let n_pods = host.pods.iter().filter(|pod| must_leave(pod)).count();
         let mut lines = vec![format!("Plan for {}:", host.name)];
         lines.extend(self.volumes.iter().map(|line| format!("  volume   {line}")));
-        if host.node.is_some() {
-            lines.push(format!("  pods     {n_pods} to be {}", if self.is_lost { "deleted" } else { "evicted" }));
+        lines.extend(self.forecast.pods.iter().map(|pod| format!("  pod      {}", pod_line(pod))));
+        if self.is_lost() && host.node.is_some() {
+            lines.push(format!("  pods     {} to be deleted", host.pods.iter().filter(|pod| must_leave(pod)).count()));
         }
-        lines.extend(host.master.iter().map(|master| format!("  master   {} is removed", master.name)));
-        lines.extend(host.node.iter().map(|_| format!("  worker   {} is revoked", host.name)));
+        if let Some(Goal::Drain { .. }) = self.goal {
+            let leader =
+                host.master.iter().filter(|master| master.name == host.status.leader && host.status.members.len() > 1);
+            lines.extend(leader.map(|master| format!("  master   {} hands over leadership", master.name)));
+        } else {
+            lines.extend(host.master.iter().map(|master| format!("  master   {} is removed", master.name)));
+            lines.extend(host.node.iter().map(|_| format!("  worker   {} is revoked", host.name)));
+        }
         lines.extend(self.notes.iter().map(|line| format!("  note     {line}")));
         lines.extend(self.losses.iter().map(|line| format!("  loss     {line}")));
         lines.extend(self.blockers.iter().map(|line| format!("  BLOCKER  {line}")));
-        if self.is_lost {
+        if self.is_lost() {
             lines.push(
                 "Keep the host switched off. If it starts and reaches no master, the pods on its local volumes run on their old data."
                     .into(),
@@ -260,13 +288,17 @@ mod tests {
     }
 
     fn printed(host: &Host, is_lost: bool) -> String {
-        with_copies(host, is_lost, [])
+        if is_lost { with_copies(host, []) } else { printed_for(host, Goal::Retire, Forecast::default()) }
     }
 
-    fn with_copies<const N: usize>(host: &Host, is_lost: bool, copies: [(&str, Copy); N]) -> String {
+    fn printed_for(host: &Host, goal: Goal, forecast: Forecast) -> String {
+        Plan::of(host, goal, &BTreeMap::new(), forecast).lines(host).join("\n")
+    }
+
+    fn with_copies<const N: usize>(host: &Host, copies: [(&str, Copy); N]) -> String {
         let copies = copies.map(|(name, copy)| (Name { namespace: "n".into(), name: name.into() }, copy)).into();
         let predict = |_: &Name| Ok(MovePlan { to: "b".into(), ..MovePlan::default() });
-        Plan::of(host, is_lost, copies, Timestamp(3 * 3_600_000), predict).unwrap().lines(host).join("\n")
+        Plan::of_lost(host, copies, Timestamp(3 * 3_600_000), predict).unwrap().lines(host).join("\n")
     }
 
     #[test]
@@ -297,10 +329,12 @@ mod tests {
             "0123abcd".into(),
             Some(3_600_000),
         );
-        let text = with_copies(&host, true, [("db", Copy::Backup(backup))]);
+        let text = with_copies(&host, [("db", Copy::Backup(backup))]);
         assert!(text.contains("n/db (1Gi): backup: 120m old (0123abcd); is restored on b"), "{text}");
         assert!(text.contains("n/cache (1Gi): backup: none") && text.contains("Keep the host switched off"), "{text}");
-        assert!(printed(&host, false).contains("BLOCKER  node a is not ready"));
+        let moves = vec![crate::forecast::VolumeMove { claims: Vec::new(), to: None }];
+        let text = printed_for(&host, Goal::Retire, Forecast { moves, ..Forecast::default() });
+        assert!(text.contains("BLOCKER  node a is not ready"), "{text}");
     }
 
     #[test]
@@ -312,7 +346,7 @@ mod tests {
         };
         let volumes = vec![claimed("moving", "Switching"), claimed("moved", "Completed")];
         let old = Copy::Old { node: "c".into(), time_ms: 0 };
-        let text = with_copies(&Host { volumes, ..host(&[], false) }, true, [("moved", old)]);
+        let text = with_copies(&Host { volumes, ..host(&[], false) }, [("moved", old)]);
         assert!(
             text.contains("n/moving () returns to b") && text.contains("n/moved () returns to its old copy on c"),
             "{text}"
@@ -321,33 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_needs_this_host_is_a_loss_and_only_a_sized_volume_shows_its_usage() {
-        let metadata = json!({"namespace": "n", "name": "p", "ownerReferences": [{"controller": true}]});
-        let spec = json!({"nodeSelector": {"host": "a"}, "volumes": [{"hostPath": {"path": "/srv"}}]});
-        let text = printed(&Host { pods: vec![json!({"metadata": metadata, "spec": spec})], ..host(&[], true) }, false);
-        assert!(text.contains("loss     the pod n/p, whose") && text.contains("path /srv of pod n/p"), "{text}");
-        for driver in [SIZED_DRIVER, objects::storage::LOCAL_DRIVER] {
-            let claim = json!({"metadata": metadata});
-            let usage = [(Name::of(&claim), 5)].into();
-            let volumes =
-                vec![Volume { object: json!({"spec": {"csi": {"driver": driver}}}), role: Role::Claimed(claim) }];
-            assert_eq!(
-                printed(&Host { volumes, usage, ..host(&[], true) }, false).contains("used"),
-                driver == SIZED_DRIVER
-            );
-        }
-    }
-
-    #[test]
-    fn a_budget_that_never_allows_an_eviction_blocks_and_a_bare_pod_is_a_loss() {
-        let pods = vec![json!({"metadata": {"namespace": "n", "name": "p", "labels": {"app": "p"}}})];
-        let with_budget = |desired: i64| {
-            let status = json!({"expectedPods": 2, "desiredHealthy": desired});
-            let budgets =
-                vec![json!({"metadata": {"namespace": "n", "name": "b"}, "spec": {"selector": {}}, "status": status})];
-            printed(&Host { pods: pods.clone(), budgets, ..host(&[], true) }, false)
-        };
-        assert!(with_budget(2).contains("BLOCKER  PodDisruptionBudget b never allows"));
-        assert!(!with_budget(1).contains("BLOCKER") && with_budget(1).contains("loss     the pod n/p"));
+    fn a_drain_needs_force_to_take_the_quorum_or_a_second_host() {
+        let drained = |host: &Host| printed_for(host, Goal::Drain { moves_volumes: false }, Forecast::default());
+        assert!(!drained(&host(&[true; 3], true)).contains("loss"));
+        assert!(drained(&host(&[true], true)).contains("loss     the quorum"));
+        assert!(drained(&host(&[true, true], true)).contains("only 1 of 2 masters remain"));
+        let text = drained(&host(&[true, true, true, true, false], true));
+        assert!(text.contains("the master m4 is down") && !text.contains("quorum"), "{text}");
+        let absent_nodes = vec![json!({"metadata": {"name": "b"}})];
+        assert!(drained(&Host { absent_nodes, ..host(&[true; 3], true) }).contains("node b is not ready"));
     }
 }

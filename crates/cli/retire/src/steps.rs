@@ -1,21 +1,25 @@
 //! The steps of a retirement, in their order. Each does nothing if it has been done.
 
 use crate::copies::{self, Copy};
+use crate::cordon::Record;
+use crate::drain::{self, Drain};
+use crate::forecast::{Goal, Question, forecast};
 use crate::host::{self, Host, Role};
 use crate::plan::Plan;
-use crate::{Membership, Options, drain};
+use crate::remote::Remote;
+use crate::snapshot::Snapshot;
+use crate::{Membership, Options, cordon};
 use anyhow::{Result, bail, ensure};
 use cli_support::{connection, eprintln, println};
-use objects::json;
 use objects::views::{Object, VolumeAttachment};
 use objects::volumes::moves::MISSING;
+use objects::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use volume_commands::api::{Api, Name, POLL_EVERY, node_path};
 use volume_commands::{choice, moves as volume};
 use volume_moves::{Origin, Request};
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// A pod that tolerates the cordon can get a new volume during the drain.
 const ROUNDS_MAX: usize = 3;
 /// For the worker's last work, which the retirement does not need.
@@ -44,39 +48,25 @@ pub(crate) fn wait(timeout: Duration, mut holds: impl FnMut() -> Result<bool>) -
 }
 
 impl Steps<'_> {
-    fn next_claim(&self) -> Result<Option<Name>> {
-        Ok(host::claims(&host::volumes(self.api, &self.host.name)?).next().map(|(claim, _)| Name::of(claim)))
-    }
-
-    /// The node's other volumes wait for these moves, so the rate applies to all of them first.
-    fn change_running_moves(&self, rate: &str) -> Result<()> {
-        let volumes = host::volumes(self.api, &self.host.name)?;
-        let moving =
-            host::claims(&volumes).filter(|(_, volume)| objects::volumes::moves::is_moving(Object::of(volume)));
-        for (claim, _) in moving {
-            if let Some(requester) = volume::requester(self.api, &Name::of(claim))? {
-                self.api.merge(
-                    &requester.claim_path(),
-                    &json!({"metadata": {"annotations": {volume_moves::RATE: rate}}}),
-                )?;
-            }
+    pub(crate) fn plan(&self, host: &Host, goal: Goal) -> Result<Plan> {
+        let to = self.args.to.as_deref();
+        ensure!(to != Some(&host.name), "--to names {} itself; name another node", host.name);
+        let has_sizes = host.node.as_ref().is_some_and(host::is_ready) && host.claims().next().is_some();
+        let needs = if has_sizes { self.api.volume_needs(&host.name) } else { Default::default() };
+        let question = Question {
+            node: &host.name,
+            goal,
+            to,
+            needs: &needs,
+            can_replace_first: host.status.feature_level >= copies::LEVEL,
+            now: cli_support::now(),
+        };
+        let mut plan = Plan::of(host, goal, &needs, forecast(&Snapshot::read(self.api)?.view(), question)?);
+        if goal == Goal::Retire && host::has_only_backup_setting(self.api, host)? {
+            let loss = "the cluster's only `backup` section; copy it to the other masters, or run `balsa backup setup`";
+            plan.losses.insert(loss.into());
         }
-        Ok(())
-    }
-
-    fn move_volumes(&self) -> Result<()> {
-        let (api, request, rate) = (self.api, Request::From(self.host.name.clone()), self.args.rate.as_deref());
-        while let Some(claim) = self.next_claim()? {
-            if let Some(rate) = rate {
-                self.change_running_moves(rate)?;
-            }
-            let requester = volume::requester(api, &claim)?;
-            if requester.is_none() {
-                volume::request(api, &claim, Some(&request), rate)?;
-            }
-            volume::finish(api, requester.as_ref().unwrap_or(&claim), &request)?;
-        }
-        Ok(())
+        Ok(plan)
     }
 
     /// Whether the worker has set its old copies aside, and its CSI volumes are detached.
@@ -90,18 +80,53 @@ impl Steps<'_> {
         Ok(attachments.iter().all(|one| VolumeAttachment::of(one).spec().node_name() != self.host.name))
     }
 
-    fn empty_node(&self) -> Result<()> {
-        let (api, name) = (self.api, self.host.name.as_str());
-        let metadata = json!({"labels": {EXCLUDED: "true"}, "annotations": {volume_moves::RETIRING: "true"}});
-        api.merge(&node_path(name), &json!({"metadata": metadata, "spec": {"unschedulable": true}}))?;
+    fn await_stopping_pods(&self) -> Result<()> {
+        let name = &self.host.name;
+        let is_stopping = |pod: &Value| drain::must_leave(pod) && drain::is_terminating(pod);
+        let have_stopped = || Ok(!self.api.pods_on(name)?.iter().any(is_stopping));
+        ensure!(
+            wait(Duration::from_millis(drain::WAIT_MAX_MS.unsigned_abs()), have_stopped)?,
+            "a pod on {name} has not stopped after 10 min; see `kubectl get pods -A -o wide`"
+        );
+        Ok(())
+    }
+
+    /// The node is planned again after each round, because pods can arrive, and the cluster can change.
+    pub(crate) fn empty_node(&self, plan: &Plan) -> Result<()> {
+        let (Some(node), Some(goal)) = (&self.host.node, plan.goal) else { return Ok(()) };
+        let name = self.host.name.as_str();
+        let remote = Remote { api: self.api, node: name, rate: self.args.rate.as_deref() };
+        let drain = Drain { cluster: &remote, node: name, interrupts_jobs: self.args.force };
+        let is_repeated = cordon::is_drained(node);
+        let record = match Record::of(node)? {
+            Some(record) => record,
+            None => Record::new(node, drain.applications(&self.host.pods)?),
+        };
+        self.api.merge(&node_path(name), &record.start(node))?;
         println!("Cordoned {name}.");
-        for _ in 0..ROUNDS_MAX {
-            self.move_volumes()?;
-            drain::run(api, name)?;
-            if self.next_claim()?.is_none() {
-                println!("Drained {name}.");
-                return wait(CLEANUP_MAX, || self.is_clean()).map(drop);
+        let mut latest: Option<Plan> = None;
+        for n_rounds in 1..=ROUNDS_MAX {
+            drain.run(&latest.as_ref().unwrap_or(plan).forecast)?;
+            self.await_stopping_pods()?;
+            if is_repeated && !self.args.force {
+                record.applications.iter().try_for_each(|application| drain.confirm(application))?;
             }
+            let host = Host::read(self.api, name)?;
+            let next = self.plan(&host, goal)?;
+            let remedy = format!("run this command again, or `balsa node resume {name}`");
+            next.check(name, self.args.force, &remedy).inspect_err(|_| crate::print(&next, &host))?;
+            // A pod that tolerates the cordon can keep coming back.
+            if !next.has_work() || (n_rounds == ROUNDS_MAX && next.forecast.moves.is_empty()) {
+                if next.has_work() {
+                    eprintln!("warning: pods that tolerate the cordon keep starting on {name}, and will stop with it");
+                }
+                println!("Drained {name}.");
+                if goal == Goal::Retire {
+                    wait(CLEANUP_MAX, || self.is_clean())?;
+                }
+                return Ok(());
+            }
+            latest = Some(next);
         }
         bail!("new volumes keep being created on {name}; keep the pods that tolerate its cordon away from it")
     }
@@ -153,10 +178,8 @@ impl Steps<'_> {
         }
     }
 
-    pub(crate) fn retire(&self) -> Result<()> {
-        if self.host.node.is_some() {
-            self.empty_node()?;
-        }
+    pub(crate) fn retire(&self, plan: &Plan) -> Result<()> {
+        self.empty_node(plan)?;
         self.remove_master()?;
         if self.host.node.is_some() {
             self.revoke_worker()?;
@@ -183,9 +206,14 @@ impl Steps<'_> {
     fn request_restores(&self, plan: &Plan, origin: impl Fn(&Copy) -> Option<Origin>) -> Result<Vec<(Name, Request)>> {
         let claims =
             Vec::from_iter(plan.copies.iter().filter_map(|(claim, copy)| Some((claim.clone(), origin(copy)?))));
+        if claims.is_empty() {
+            return Ok(Vec::new());
+        }
+        let view = Snapshot::read(self.api)?.view();
         let mut pods = Vec::new();
         for namespace in BTreeSet::from_iter(claims.iter().map(|(claim, _)| &claim.namespace)) {
-            pods.extend(self.api.pods_in(namespace)?);
+            pods.extend(view.list(objects::registry::POD, namespace, None).map(|pod| pod.value()));
+            pods.extend(api::future_pods::of_namespace(namespace, &view).iter().map(|pod| pod.to_value(&view)));
         }
         let mut requested = Vec::new();
         for group in copies::groups(&claims, &pods) {

@@ -58,7 +58,7 @@ pub fn run(api: &Api, is_confirmed: bool, membership: &dyn Membership) -> Result
     let mut hosts = Vec::new();
     for name in lost_nodes(api)? {
         let host = read_host(api, &name)?;
-        let plan = crate::print_plan(api, &host, true)?;
+        let plan = crate::plan_for_lost(api, &host)?;
         ensure!(
             plan.blockers.is_empty(),
             "{name} cannot be retired until the blockers are resolved; nothing was changed"

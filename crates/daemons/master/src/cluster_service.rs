@@ -35,6 +35,7 @@ pub(crate) struct ClusterService {
     /// The settings that `balsa join` copies.
     pub(crate) vip: Option<String>,
     pub(crate) profile: String,
+    pub(crate) has_backup_section: bool,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
@@ -201,6 +202,7 @@ impl Cluster for ClusterService {
             epoch: self.epoch,
             backup: backup::status(&view),
             registry: images::status(&self.images),
+            has_backup_section: Some(self.has_backup_section),
             margin: Some(raft_node::margin(&status.members)),
         }))
     }

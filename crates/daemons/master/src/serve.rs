@@ -397,6 +397,7 @@ impl Api {
             join_server: config.join.as_ref().map(|join| join.server.clone()),
             vip: config.vip.as_ref().map(|_| config.server()),
             profile: config.profile.clone(),
+            has_backup_section: config.backup.is_some(),
         });
         let peers = Arc::new(PeerMasters::new(node.clone(), dir.clone()));
         hub.set_peers(peers.clone());

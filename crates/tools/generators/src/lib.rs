@@ -2,3 +2,4 @@
 
 pub mod edits;
 pub mod layouts;
+pub mod maintenance;

@@ -20,7 +20,8 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
 /// time for the others.
 const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(fuzz) & test(/^growth::all_fields/)) \
     | (package(sim) & test(/^planted_faults/)) \
-    | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/))";
+    | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/)) \
+    | (package(tests) & test(/^storage::maintenance::.*_stay$/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
@@ -76,6 +77,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "refusals::"),
     ("tests", "rounds::"),
     ("tests", "storage::data_is_kept"),
+    ("tests", "storage::maintenance"),
     ("tests", "storage::move_interruptions"),
     ("tests", "storage::moves::volumes_move_behind_nat"),
     ("tests", "storage::retirement"),
