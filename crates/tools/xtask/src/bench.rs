@@ -71,6 +71,7 @@ fn add_peers(name: &str, flags: &mut Vec<&str>, command: &mut Command) -> Result
                 setup::conda_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
             command.arg("--kubernetes").arg(programs);
         }
+        "move" => setup::prepare_programs(&[("sshd", "openssh-server")])?,
         "images" => setup::prepare_programs(&[("docker-registry", "docker-registry")])?,
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! `cargo xtask bench move`: the pause of a PostgreSQL database that moves, and the rate of the copy beside plain rsync.
+//! `cargo xtask bench move`: the pause of a PostgreSQL database that moves, and the rate of the copy beside rsync over
+//! SSH and plain rsync.
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
@@ -10,7 +11,8 @@ use testkit::dev::{Dev, output, wait};
 
 const ROUNDS: usize = 3;
 const PAUSE_MAX_S: f64 = 10.0;
-const RATIO_MIN: f64 = 0.8;
+/// Compared with rsync over SSH, which also encrypts.
+const RATIO_MIN: f64 = 1.0;
 /// pgbench's scale for tables of 1 GiB.
 const SCALE: &str = "68";
 const IMAGE: &str = "registry.local/postgresql:1";
@@ -34,7 +36,14 @@ struct Round {
     pause_s: f64,
     /// In MiB/s.
     move_rate: f64,
+    ssh_rate: f64,
     rsync_rate: f64,
+}
+
+#[derive(Clone, Copy)]
+enum Peer {
+    Daemon,
+    Ssh,
 }
 
 fn load_image(dev: &Dev) -> Result<String> {
@@ -133,47 +142,75 @@ impl Database<'_> {
         })
     }
 
-    /// Pulls the volume from an rsync daemon, with no encryption and no sync. Returns the duration.
-    fn plain_rsync(&self, [from, to]: [&str; 2], volume: &str) -> Result<Duration> {
+    /// A command in a worker's network namespace.
+    fn on(&self, worker: &str, program: &str) -> Result<Command> {
         let tag = self.dev.topology()?["tag"].as_str().context("the cluster has no tag")?.to_string();
-        let rsync_on = |worker: &str| {
-            let mut command = Command::new("nsenter");
-            command.arg(format!("--net=/run/netns/balsa-{tag}-{worker}")).arg("rsync");
-            command
-        };
-        let (config, copy) = (self.dev.dir.join("rsyncd.conf"), self.dev.dir.join("copy"));
-        let (path, address) =
-            (self.dev.dir.join(format!("nodes/{from}/data/persistent/{volume}")), address(self.dev, from)?);
-        let allowed =
-            format!("address = {address}\nhosts allow = {}\nreverse lookup = no", self::address(self.dev, to)?);
-        std::fs::write(&config, format!("{allowed}\nuid = 0\ngid = 0\n[volume]\npath = {}\n", path.display()))?;
-        let mut daemon =
-            rsync_on(from).args(["--daemon", "--no-detach", "--config"]).arg(&config).stdin(Stdio::null()).spawn()?;
-        let url = format!("rsync://{address}/volume/");
-        let copied = wait("rsync's daemon", || output(rsync_on(to).arg(&url), "").map(Some)).and_then(|_| {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/balsa-{tag}-{worker}")).arg(program).stdin(Stdio::null());
+        Ok(command)
+    }
+
+    /// Returns the server, and the arguments with which rsync reads `path` from it.
+    fn server(&self, peer: Peer, [from, to]: [&str; 2], path: &str) -> Result<(Command, Vec<String>)> {
+        let config = self.dev.dir.join("server.conf");
+        let own = address(self.dev, from)?;
+        let client = address(self.dev, to)?;
+        if let Peer::Daemon = peer {
+            let allowed = format!("address = {own}\nhosts allow = {client}\nreverse lookup = no");
+            std::fs::write(&config, format!("{allowed}\nuid = 0\ngid = 0\n[volume]\npath = {path}\n"))?;
+            let mut daemon = self.on(from, "rsync")?;
+            daemon.args(["--daemon", "--no-detach", "--config"]).arg(&config);
+            return Ok((daemon, vec![format!("rsync://{own}/volume/")]));
+        }
+        let key = self.dev.dir.join("ssh-key").display().to_string();
+        if !Path::new(&key).exists() {
+            output(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]), "")?;
+        }
+        let access = format!("AuthorizedKeysFile {key}.pub\nAllowUsers root@{client}\nAuthenticationMethods publickey");
+        std::fs::write(
+            &config,
+            format!("ListenAddress {own}\nHostKey {key}\n{access}\nStrictModes no\nPidFile none\n"),
+        )?;
+        std::fs::create_dir_all("/run/sshd")?;
+        let mut sshd = self.on(from, "/usr/sbin/sshd")?;
+        sshd.args(["-D", "-f"]).arg(&config);
+        let options = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error";
+        Ok((sshd, vec![format!("--rsh=ssh -F none -i {key} {options}"), format!("root@{own}:{path}/")]))
+    }
+
+    /// Pulls the volume, with no sync. Returns the duration.
+    fn rsync(&self, peer: Peer, [from, to]: [&str; 2], volume: &str) -> Result<Duration> {
+        let copy = self.dev.dir.join("copy");
+        let path = self.dev.dir.join(format!("nodes/{from}/data/persistent/{volume}"));
+        let (mut server, source) = self.server(peer, [from, to], &path.to_string_lossy())?;
+        let mut server = server.spawn()?;
+        let copied = wait("the server", || output(self.on(to, "rsync")?.args(&source), "").map(Some)).and_then(|_| {
+            let mut client = self.on(to, "rsync")?;
             let started = Instant::now();
-            let status = rsync_on(to).args(["--archive", "--quiet", &url]).arg(&copy).status()?;
+            let status = client.args(["--archive", "--quiet"]).args(&source).arg(&copy).status()?;
             // 24: a file has vanished.
             if !matches!(status.code(), Some(0 | 24)) {
                 bail!("rsync failed: {status}");
             }
             Ok(started.elapsed())
         });
-        daemon.kill().and_then(|()| daemon.wait())?;
+        server.kill().and_then(|()| server.wait())?;
         let duration = copied?;
         runtime::tree::remove(&copy)?;
         Ok(duration)
     }
 
-    /// Both copies begin after a sync, with the volume in the page cache, and run under the same load.
+    /// All copies start after a sync, with the volume in the page cache, and run under the same load.
     fn round(&self) -> Result<Round> {
         let claim = || self.dev.json(&["get", "pvc", CLAIM]);
         let pod = self.dev.wait_for_pods("app=db", 1, |_| true)?.remove(0);
         let ends = if pod["spec"]["nodeName"] == WORKERS[0] { WORKERS } else { [WORKERS[1], WORKERS[0]] };
         let volume = claim()?["spec"]["volumeName"].as_str().context("the claim has no volume")?.to_string();
-        self.plain_rsync(ends, &volume)?;
+        self.rsync(Peer::Daemon, ends, &volume)?;
         nix::unistd::sync();
-        let (plain, _) = self.under_load(|| self.plain_rsync(ends, &volume))?;
+        let (plain, _) = self.under_load(|| self.rsync(Peer::Daemon, ends, &volume))?;
+        nix::unistd::sync();
+        let (over_ssh, _) = self.under_load(|| self.rsync(Peer::Ssh, ends, &volume))?;
         nix::unistd::sync();
         let (_, pause) =
             self.under_load(|| self.dev.run(&["volume", "move", CLAIM, "--to", ends[1], "--rate", "100Gi"]))?;
@@ -185,10 +222,13 @@ impl Database<'_> {
         let round = Round {
             pause_s: pause.as_secs_f64(),
             move_rate: size * 1e3 / copy_ms,
+            ssh_rate: size / over_ssh.as_secs_f64(),
             rsync_rate: size / plain.as_secs_f64(),
         };
-        let Round { pause_s, move_rate, rsync_rate } = round;
-        eprintln!("{size:.0} MiB: pause {pause_s:.1} s, {move_rate:.0} MiB/s, plain rsync {rsync_rate:.0} MiB/s");
+        let Round { pause_s, move_rate, ssh_rate, rsync_rate } = round;
+        eprintln!(
+            "{size:.0} MiB: pause {pause_s:.1} s, {move_rate:.0} MiB/s, SSH {ssh_rate:.0} MiB/s, plain rsync {rsync_rate:.0} MiB/s"
+        );
         Ok(round)
     }
 }
@@ -205,11 +245,13 @@ pub(crate) fn bench(balsa: &Path) -> Result<()> {
     };
     let (pause_s, own, plain) = (median(|one| one.pause_s), median(|one| one.move_rate), median(|one| one.rsync_rate));
     println!("pause       {pause_s:.1} s (target: at most {PAUSE_MAX_S})");
+    let ssh = median(|one| one.ssh_rate);
     println!(
-        "first pass  {own:.0} MiB/s, plain rsync {plain:.0} MiB/s, ratio {:.2} (target: at least {RATIO_MIN})",
-        own / plain
+        "first pass  {own:.0} MiB/s, over SSH {ssh:.0} MiB/s, ratio {:.2} (target: at least {RATIO_MIN})",
+        own / ssh
     );
-    if pause_s > PAUSE_MAX_S || own / plain < RATIO_MIN {
+    println!("            plain rsync {plain:.0} MiB/s, ratio {:.2}", own / plain);
+    if pause_s > PAUSE_MAX_S || own / ssh < RATIO_MIN {
         bail!("a target is missed");
     }
     Ok(())
