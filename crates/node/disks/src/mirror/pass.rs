@@ -197,7 +197,7 @@ impl<'a> Copier<'a> {
             unless_gone(open_directory(self.pass.source, &path)).with_context(|| format!("cannot open {path:?}"))?;
         let to = open_directory(self.pass.target, &path)?;
         let earlier = self.pass.earlier.lock().remove(&path);
-        let (was_seen, old) = earlier.filter(|_| !is_new).unwrap_or_default();
+        let (was_seen, old) = if is_new { Default::default() } else { earlier.unwrap_or_default() };
         let meta = from.as_ref().map(File::metadata).transpose()?;
         let seen = meta.as_ref().map(|meta| self.pass.seen(meta));
         let (listing, is_touched) = self.entries(from.as_ref(), &to, &path, old)?;
