@@ -151,7 +151,8 @@ impl Drain<'_> {
             let is_down = application.n_ready > 0 && !pods.iter().any(is_ready);
             // A replica that has no other node waits for this one.
             pods.retain(|pod| !is_ready(pod) && (is_down || !node_of(pod).is_empty()));
-            missing = pods.first().filter(|_| is_down || pods.len() > application.n_unready).map(Name::of);
+            let is_worse = is_down || pods.len() > application.n_unready;
+            missing = if is_worse { pods.first().map(Name::of) } else { None };
             Ok(missing.is_none())
         })?;
         let Some(pod) = missing else { return Ok(()) };

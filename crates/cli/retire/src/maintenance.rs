@@ -93,7 +93,9 @@ fn until_none(mut cause: impl FnMut() -> Result<Option<String>>) -> Result<()> {
     let mut last = None;
     wait(RETURN_MAX, || {
         let latest = cause()?;
-        if let Some(latest) = latest.as_ref().filter(|_| latest != last) {
+        if latest != last
+            && let Some(latest) = &latest
+        {
             eprintln!("Waiting: {latest}.");
         }
         last = latest;

@@ -238,7 +238,7 @@ impl<'a> Group<'a> {
         let is_copied = |part: &Part| part.moving.is_copied || (first.replaces_data && part.moving.is_received);
         let is_ready_to_stop = first.phase == Phase::Copying && self.parts.iter().all(is_copied);
         let pulling = self.pull_images(context);
-        let unpullable = pulling.clone().filter(|_| context.pulls.has_given_up(self.namespace, first));
+        let unpullable = if context.pulls.has_given_up(self.namespace, first) { pulling.clone() } else { None };
         Facts {
             now_ms: context.now.0,
             is_cancelled: requester.and_then(|claim| Request::of(claim.view())).as_ref() != Some(&first.request)

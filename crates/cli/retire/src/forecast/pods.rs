@@ -192,8 +192,11 @@ impl Rehearsal<'_> {
 
     /// Counts a pod as down until the host returns. Returns the budget that does not allow that.
     fn charge_budgets(&mut self, pod: &Record) -> Option<String> {
+        if !pod.header.ready {
+            return None;
+        }
         let mut exceeded = None;
-        for budget in budgets_of(pod, self.before).filter(|_| pod.header.ready) {
+        for budget in budgets_of(pod, self.before) {
             let n_down = self.n_down.entry(budget.key.clone()).or_default();
             *n_down += 1;
             if *n_down > budget.view::<PodDisruptionBudget>().status().disruptions_allowed().unwrap_or(0) {

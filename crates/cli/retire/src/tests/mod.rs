@@ -38,8 +38,9 @@ fn plan(case: &Case, world: &World, fault: Option<Blindness>) -> Result<Forecast
     for workload in case.workloads.iter().filter(|one| one.is_idle && fault == Some(Blindness::IdleWorkloads)) {
         snapshot.remove(&key(registry::by_kind_name(workload.kind).unwrap().id, &workload.name))?;
     }
-    let measured = case.claims.iter().filter(|_| fault != Some(Blindness::Sizes));
-    let needs = measured.map(|claim| (claim.name.clone(), Need { bytes: claim.gib << 30, room_bytes: None })).collect();
+    let measured = if fault == Some(Blindness::Sizes) { &[] } else { &case.claims[..] };
+    let needs =
+        measured.iter().map(|claim| (claim.name.clone(), Need { bytes: claim.gib << 30, room_bytes: None })).collect();
     let goal = match case.command {
         Command::Retire => Goal::Retire,
         command => Goal::Drain { moves_volumes: command == Command::DrainWithVolumes },
