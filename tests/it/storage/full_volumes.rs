@@ -107,6 +107,17 @@ async fn a_tree_that_fits_on_its_source_arrives() {
 }
 
 #[tokio::test]
+async fn a_large_file_can_grow_into_the_space_of_a_deleted_one() {
+    let Some(site) = site("storage::full_volumes::a_large_file") else { return };
+    let _disks = Disks::mount(site.path(), "ext4");
+    let mut transfer = Transfer::open(site.path()).await;
+    shell(&transfer.roots[0], "head -c 2M /dev/urandom > grown; head -c 12M /dev/urandom > deleted");
+    transfer.pass(false).await;
+    shell(&transfer.roots[0], "rm deleted; sync -f .; head -c 12M /dev/urandom >> grown");
+    transfer.finish("the file has grown").await;
+}
+
+#[tokio::test]
 async fn fresh_seeds_of_full_trees_arrive() {
     let first = testkit::seed();
     check_seeds(first..first + 200).await;

@@ -200,6 +200,39 @@ async fn a_file_that_now_ends_in_zeros_keeps_no_old_bytes() {
     transfer.finish("the last page is cleared").await;
 }
 
+#[tokio::test]
+async fn only_the_changed_blocks_of_large_files_are_sent() {
+    let Some(site) = site("storage::transfers::only_the_changed_blocks") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    let [root, copy] = transfer.roots.clone();
+    // Beside a sparse file, rsync sends each changed file whole.
+    shell(&root, "truncate -s 4K sparse; for f in table grown cut; do head -c 3000000 /dev/urandom > $f; done");
+    transfer.pass(false).await;
+    shell(
+        &root,
+        "printf x | dd of=table bs=1 seek=1500000 conv=notrunc; seq 100 >> grown; truncate -s 2000001 cut
+        setfattr -n security.capability -v 0x0100000200200000000000000000000000000000 table; chmod 4755 table",
+    );
+    let n_sent = transfer.pass(true).await;
+    assert!(n_sent < 30_000, "{n_sent}");
+    let modified = |root: &Path| root.join("table").metadata().unwrap().modified().unwrap();
+    assert_eq!(modified(&root), modified(&copy));
+    transfer.finish("after the patches").await;
+}
+
+#[tokio::test]
+async fn a_large_file_that_is_renamed_is_not_sent_again() {
+    let Some(site) = site("storage::transfers::a_large_file_that_is_renamed") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    let root = transfer.roots[0].clone();
+    shell(&root, "mkdir old; for f in a b; do head -c 3M /dev/urandom > $f; done");
+    transfer.pass(false).await;
+    shell(&root, "mv a c; mv b old; echo new > a");
+    let n_sent = transfer.pass(true).await;
+    assert!(n_sent < 30_000, "{n_sent}");
+    transfer.finish("after the renames").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_link_leads_either_end_out_of_its_volume() {
     let Some(site) = site("storage::transfers::no_link") else { return };

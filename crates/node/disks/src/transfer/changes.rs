@@ -13,13 +13,15 @@ use std::collections::{HashMap, HashSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// A change in the same tick of the file system's clock leaves the `ctime` as it is. The coarsest tick is one second.
 const RECENT_S: i64 = 2;
 /// A smaller file can be stored in its inode.
 const HOLE_BYTES_MIN: u64 = 2048;
+/// From this size, a file is patched and renamed before rsync runs.
+const LARGE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Stamp {
@@ -52,11 +54,30 @@ enum Fact {
 
 struct Unproven(HashMap<Id, i64>);
 
+/// A regular file of at least `LARGE_BYTES_MIN`.
+#[derive(Debug)]
+pub(super) struct Large {
+    pub(super) id: Id,
+    pub(super) path: PathBuf,
+    pub(super) inode: (u64, u64),
+    pub(super) size: u64,
+}
+
+/// The target's copy of a large file that may have changed, and that has no holes on the source.
+pub(super) struct Stale {
+    pub(super) id: Id,
+    pub(super) path: PathBuf,
+    /// On the source.
+    pub(super) size: u64,
+    pub(super) kept_size: u64,
+}
+
 /// The entries of a volume, in the order of the walk.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     entries: Vec<Scanned>,
     started_s: i64,
+    pub(super) large: Vec<Large>,
     pub(super) size: Size,
 }
 
@@ -80,7 +101,10 @@ impl Scan {
     pub(super) fn of(root: &Path, now: SystemTime) -> Result<Scan> {
         let started_s = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
         let mut scan = Scan { started_s, ..Scan::default() };
-        tree::walk(root, |tree::Entry { id, meta, parent, .. }| {
+        tree::walk(root, |tree::Entry { path, id, meta, parent }| {
+            if meta.is_file() && meta.size().min(meta.blocks() * 512) >= LARGE_BYTES_MIN {
+                scan.large.push(Large { id, path: path.into(), inode: Stamp::of(meta).inode, size: meta.size() });
+            }
             scan.entries.push(Scanned {
                 id,
                 stamp: Stamp::of(meta),
@@ -172,6 +196,15 @@ impl Unproven {
         self.0.get(&fact.key(id)).copied()
     }
 
+    fn stale(&self, id: Id, path: &Path, old: &Metadata) -> Option<Stale> {
+        let size = self.get(id, Fact::Size)?.cast_unsigned();
+        let used_bytes = self.get(id, Fact::UsedBytes)?.cast_unsigned();
+        let kept_size = old.size().min(size);
+        let is_suitable =
+            kept_size.min(used_bytes) >= LARGE_BYTES_MIN && size.saturating_sub(used_bytes) < HOLE_BYTES_MIN;
+        is_suitable.then(|| Stale { id, path: path.into(), size, kept_size })
+    }
+
     /// Cuts the old copy of a file that has shrunk, and empties that of a file with new holes, which is sent whole anyway.
     fn free_space(&self, id: Id, path: &Path, old: &Metadata) -> io::Result<()> {
         let bytes = |fact| self.get(id, fact).map(i64::cast_unsigned);
@@ -186,8 +219,9 @@ impl Unproven {
 }
 
 /// Prepares the target for a pass. `input` is what `write_unproven` has written. An image keeps all its blocks.
-pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Result<()> {
+pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Result<Vec<Stale>> {
     let unproven = Unproven::read(input)?;
+    let mut stale = Vec::new();
     // By each file with several names: whether the first is proven.
     let mut linked = HashMap::new();
     // By position: the entry, or a directory above it, is of another type in the source.
@@ -216,6 +250,7 @@ pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Re
         if !is_block {
             unproven.free_space(id, path, meta)?;
         }
+        stale.extend(unproven.stale(id, path, meta));
         // It is nearer to zero, so the file system can store it if it can store the real time.
         let other_s = if modified_s > 0 { modified_s - 1 } else { modified_s + 1 };
         let times = Timestamps {
@@ -223,7 +258,8 @@ pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Re
             last_modification: Timespec { tv_sec: other_s, tv_nsec: 0 },
         };
         Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
-    })
+    })?;
+    Ok(stale)
 }
 
 #[cfg(test)]
@@ -249,7 +285,7 @@ mod tests {
                 used_bytes: 0,
             }
         };
-        Scan { entries: words.split(' ').map(entry).collect(), started_s: 100, size: Size::default() }
+        Scan { entries: words.split(' ').map(entry).collect(), started_s: 100, ..Scan::default() }
     }
 
     #[test]

@@ -3,9 +3,9 @@
 //! Its root has the system's libraries, rsync, and the volume as `/data`, which is read-only on the source. The worker
 //! writes commands to its standard input, a socket, and reads the replies there. Each is one line of JSON.
 
-use super::changes::{Proven, Scan};
+use super::changes::{Proven, Scan, Stale};
 use super::digests::Digests;
-use super::{rsync, tree};
+use super::{patch, renames, rsync, tree};
 use crate::images::FileSystem;
 use crate::privileges;
 use crate::root::{self, bind, mount_memory, restrict};
@@ -66,13 +66,20 @@ pub(super) enum Command {
     Scan {
         is_last: bool,
     },
+    SendRenames,
     SendUnproven,
+    SendPatches,
     Serve,
     Prove,
     SendListing,
     /// On the target.
     MeasureCapacity,
+    ReceiveRenames,
     ReceiveUnproven,
+    ReceivePatches {
+        used_bytes: u64,
+        bytes_per_second: u64,
+    },
     Pull(Pull),
     Hash,
     CompareListing,
@@ -122,7 +129,12 @@ struct Helper {
     data: Option<File>,
     /// The scan at the start of the current pass.
     scan: Scan,
+    /// Since the scan before that.
+    renames: Vec<[PathBuf; 2]>,
     proven: Proven,
+    stale: Vec<Stale>,
+    /// The part of the current pass that its patches have taken, in percent.
+    patched: u8,
     digests: Digests,
 }
 
@@ -183,7 +195,9 @@ impl Helper {
 
     /// The sync follows the scan. A page that is dirty before it is read by this pass, and a later write changes a time.
     fn scan(&mut self, is_last: bool) -> Result<Size> {
-        self.scan = Scan::of(Path::new(DATA), SystemTime::now())?;
+        let scan = Scan::of(Path::new(DATA), SystemTime::now())?;
+        self.renames = renames::between(&self.scan, &scan);
+        self.scan = scan;
         if self.is_block {
             // The loop device writes past the cache.
             posix_fadvise(self.data()?, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
@@ -207,6 +221,17 @@ impl Helper {
         self.digests.prepare(Path::new(DATA), |entry| has_reliable_times && entry.meta.ctime_nsec() != 0)
     }
 
+    fn receive_patches(&mut self, used_bytes: u64, bytes_per_second: u64, progress: &mut dyn FnMut(u8)) -> Result<()> {
+        let connection = self.connect()?;
+        patch::receive(&self.stale, &connection, bytes_per_second, &mut |n_compared| {
+            let percent = (n_compared.saturating_mul(100) / used_bytes.max(1)).min(100) as u8;
+            if percent > self.patched {
+                self.patched = percent;
+                progress(percent);
+            }
+        })
+    }
+
     fn perform(&mut self, command: &Command, progress: &mut dyn FnMut(u8)) -> Result<Size> {
         let data = Path::new(DATA);
         if !matches!(command, Command::Confine(_)) {
@@ -216,6 +241,8 @@ impl Helper {
             Command::Confine(setup) => self.confine(setup)?,
             Command::Measure => return Ok(Scan::of(data, SystemTime::now())?.size),
             Command::Scan { is_last } => return self.scan(*is_last),
+            Command::SendRenames => self.send(|output| Ok(renames::write(&self.renames, output)?))?,
+            Command::SendPatches => patch::send(&self.scan, &self.connect()?)?,
             Command::SendUnproven => self.send(|output| Ok(self.scan.write_unproven(&self.proven, output)?))?,
             Command::Serve => rsync::serve(self.connect()?)?,
             Command::Prove if self.has_reliable_times()? => {
@@ -238,10 +265,17 @@ impl Helper {
                 let disk = rustix::fs::fstatvfs(self.data()?)?;
                 return Ok(Size { used_bytes: disk.f_blocks * disk.f_frsize, hole_bytes: 0 });
             }
+            Command::ReceiveRenames => renames::repeat(BufReader::new(self.connect()?))?,
             Command::ReceiveUnproven => {
-                super::changes::invalidate(data, BufReader::new(self.connect()?), self.is_block)?;
+                self.stale = super::changes::invalidate(data, BufReader::new(self.connect()?), self.is_block)?;
             }
-            Command::Pull(pull) => rsync::pull(self.port, *pull, self.is_block, progress)?,
+            Command::ReceivePatches { used_bytes, bytes_per_second } => {
+                self.receive_patches(*used_bytes, *bytes_per_second, progress)?;
+            }
+            Command::Pull(pull) => {
+                let patched = std::mem::take(&mut self.patched);
+                rsync::pull(self.port, *pull, self.is_block, &mut |percent| progress((patched + percent).min(100)))?;
+            }
             Command::Hash => self.hash_copy()?,
             Command::CompareListing => {
                 let input = BufReader::new(self.connect()?);

@@ -34,6 +34,8 @@ pub struct Link {
     incoming: mpsc::Receiver<Frame>,
     /// The other worker has reported its own failure.
     has_peer_failed: bool,
+    /// Both workers patch and rename files before rsync runs. A worker of 0.6 does not.
+    pub(super) has_patches: bool,
     _alive: oneshot::Sender<()>,
 }
 
@@ -77,7 +79,7 @@ impl Link {
     pub fn new() -> (Link, Wire) {
         let ((outgoing, to_wire), (from_wire, incoming)) = (mpsc::channel(FRAMES_MAX), mpsc::channel(FRAMES_MAX));
         let (alive, dropped) = oneshot::channel();
-        let link = Link { outgoing, incoming, has_peer_failed: false, _alive: alive };
+        let link = Link { outgoing, incoming, has_peer_failed: false, has_patches: false, _alive: alive };
         (link, Wire { outgoing: to_wire, incoming: from_wire, dropped: Dropped(dropped) })
     }
 

@@ -6,7 +6,9 @@ mod changes;
 mod digests;
 mod helper;
 mod link;
+mod patch;
 mod process;
+mod renames;
 mod rsync;
 pub(crate) mod tree;
 
@@ -28,6 +30,8 @@ pub struct Description {
     pub used_bytes: u64,
     /// Of an image. Empty for a directory.
     pub fs_type: String,
+    #[serde(default)]
+    has_patches: bool,
 }
 
 /// The source announces a pass.
@@ -44,6 +48,8 @@ enum Message {
     Describe(Description),
     /// The target has opened the copy.
     Ready,
+    /// The same, if both workers have patches.
+    ReadyForPatches,
     Start(Pass),
     Received,
     Synced,
@@ -97,8 +103,14 @@ impl Source {
     /// Returns when the target is ready.
     pub async fn describe(&mut self, link: &mut Link) -> Result<()> {
         let used_bytes = self.0.run(Command::Measure).await?.used_bytes;
-        link.send(&Message::Describe(Description { used_bytes, fs_type: self.0.fs_type().into() })).await?;
-        expect(link, &Message::Ready).await
+        let description = Description { used_bytes, fs_type: self.0.fs_type().into(), has_patches: true };
+        link.send(&Message::Describe(description)).await?;
+        link.has_patches = match link.receive().await? {
+            Message::Ready => false,
+            Message::ReadyForPatches => true,
+            other => return Err(unexpected(&other)),
+        };
+        Ok(())
     }
 
     pub async fn send_pass(&mut self, link: &mut Link, is_last: bool) -> Result<Passed> {
@@ -106,7 +118,13 @@ impl Source {
         let size = self.0.run(Command::Scan { is_last }).await?;
         let (used_bytes, holes) = (size.used_bytes, size.holes());
         link.send(&Message::Start(Pass { is_last, used_bytes, holes })).await?;
+        if link.has_patches {
+            self.0.exchange(Command::SendRenames, link, &|_| ()).await?;
+        }
         self.0.exchange(Command::SendUnproven, link, &|_| ()).await?;
+        if link.has_patches {
+            self.0.exchange(Command::SendPatches, link, &|_| ()).await?;
+        }
         self.0.exchange(Command::Serve, link, &|_| ()).await?;
         expect(link, &Message::Received).await?;
         let copying = started.elapsed();
@@ -136,6 +154,7 @@ impl Description {
             other => return Err(unexpected(&other)),
         };
         ensure!(["", "ext4", "xfs"].contains(&described.fs_type.as_str()), "the volume's file system is not known");
+        link.has_patches = described.has_patches;
         Ok(described)
     }
 }
@@ -153,7 +172,7 @@ impl Target {
     }
 
     pub async fn report_ready(&self, link: &mut Link) -> Result<()> {
-        link.send(&Message::Ready).await
+        link.send(if link.has_patches { &Message::ReadyForPatches } else { &Message::Ready }).await
     }
 
     /// The space that the copy has already.
@@ -175,7 +194,15 @@ impl Target {
 
     /// Each pass but the last is synced here, so that the last sync is short.
     pub async fn receive_pass(&mut self, link: &mut Link, pass: Pass, progress: &Progress<'_>) -> Result<()> {
+        if link.has_patches {
+            self.process.exchange(Command::ReceiveRenames, link, progress).await?;
+        }
         self.process.exchange(Command::ReceiveUnproven, link, progress).await?;
+        if link.has_patches {
+            let patches =
+                Command::ReceivePatches { used_bytes: pass.used_bytes, bytes_per_second: self.bytes_per_second };
+            self.process.exchange(patches, link, progress).await?;
+        }
         let pull = Pull {
             is_last: pass.is_last,
             is_empty: std::mem::take(&mut self.is_empty),
