@@ -13,6 +13,8 @@ pub(crate) const ARCHITECTURES: &str = "x-balsa-architectures";
 pub(crate) const RESOLVED: &str = "x-balsa-resolved";
 /// On a service: the `HEALTHCHECK` of its image, unless the file has its own.
 pub(crate) const HEALTHCHECK: &str = "x-balsa-healthcheck";
+/// On a service whose image was inspected and cannot change: the paths of its `VOLUME`.
+pub(crate) const VOLUMES: &str = "x-balsa-volumes";
 /// On a pod whose image has no digest: the image's ID, so that a new archive replaces the pod.
 pub const IMAGE_ID: &str = "deploy.balsa.dev/image-id";
 /// A `VOLUME` here holds nothing that must outlast its pod.
@@ -39,6 +41,13 @@ pub struct Stock {
     pub name: String,
     /// The tag is looked up again at each deploy.
     pub is_pulled_again: bool,
+}
+
+impl Resolved {
+    /// An image that could not be inspected has the name as it is written, and no ID.
+    fn is_certain(&self) -> bool {
+        self.name.contains('@') && (self.name != self.written || !self.id.is_empty())
+    }
 }
 
 pub fn is_scratch(path: &Path) -> bool {
@@ -113,6 +122,9 @@ impl Model {
         let Some(keys) = service.as_object_mut() else { return };
         keys.extend(check.map(|check| (HEALTHCHECK.into(), check)));
         keys.extend([("image".into(), image.name.as_str().into()), (RESOLVED.into(), true.into())]);
+        if image.is_certain() {
+            keys.insert(VOLUMES.into(), image.settings.volumes().collect());
+        }
         if runs_its_server && !states_ports {
             keys.insert("expose".into(), image.settings.tcp_ports().into());
         }

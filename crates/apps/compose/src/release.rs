@@ -2,13 +2,13 @@
 
 use super::Translation;
 use super::backends::{self, Backends};
-use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, has_own_command};
+use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, VOLUMES, has_own_command};
 use super::routes::{Route, only, tcp_ports};
-use super::service::Translated;
+use super::service::{IMAGE_VOLUME, Translated};
 use super::{Model, NAME, Options, earlier_workload, object, running};
 use anyhow::Result;
 use inventory::Inventory;
-use objects::compose::{Condition, DEPENDS_ON, Dependency, WorkloadKind};
+use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, WorkloadKind};
 use objects::views::{
     Container, ContainerPort, Deployment, Job, Object, PodSpec, PodTemplateSpec, Probe, RestartPolicy, Secret, Service,
     ServicePort, ServiceType,
@@ -16,6 +16,7 @@ use objects::views::{
 use objects::{Value, ValueExt, json};
 use oci::Digest;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// On the objects of a service: its name in the file.
 pub const SERVICE: &str = "deploy.balsa.dev/service";
@@ -230,6 +231,28 @@ fn run_once(job: &mut Value) {
     Job::edit(job).spec().template().spec().restart_policy().set(RestartPolicy::Never);
 }
 
+fn version_of(workload: &Value) -> String {
+    short_digest(&Deployment::of(workload).spec().template().tree())
+}
+
+/// Removes the `emptyDir` for an image's `VOLUME` if nothing can be in it, because `kubectl drain` refuses to evict such a
+/// pod. A workload that has it and is otherwise unchanged keeps it, so that its pods do not restart.
+fn remove_unused_volume(workload: &mut Value, definition: &Value, earlier: Option<&Value>) {
+    let Some(declared) = definition.get(VOLUMES).and_then(Value::as_array) else { return };
+    let template = Deployment::of(workload).spec().template();
+    let mounts = template.spec().containers().first().unwrap_or_default().volume_mounts();
+    let is_mounted = |path: &str| mounts.iter().any(|mount| Path::new("/").join(path) == Path::new(mount.mount_path()));
+    let running = earlier.and_then(|earlier| Deployment::of(earlier).spec().template().annotation(VERSION));
+    let is_unchanged = running.is_some_and(|version| version.starts_with(&version_of(workload)));
+    if is_unchanged || !declared.iter().filter_map(Value::as_str).all(is_mounted) {
+        return;
+    }
+    let used = template.spec().volumes().iter().filter(|volume| volume.name() != IMAGE_VOLUME);
+    let used = Value::from_iter(used.map(|volume| volume.to_value()));
+    Deployment::edit(workload).spec().template().spec().volumes().set(used);
+    Deployment::edit(workload).spec().template().metadata().annotations().members_mut().remove(DECLARED_VOLUMES);
+}
+
 fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
     let Additions { routes, backends, health_paths, cluster } = *additions;
     let definition = model.service(&service.parts.service);
@@ -277,7 +300,8 @@ fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
             Deployment::edit(workload).metadata().annotations().insert(UNPUBLISHED, "true");
         }
     }
-    let version = short_digest(&Deployment::of(workload).spec().template().tree());
+    remove_unused_volume(workload, definition, earlier_workload(cluster, &model.namespace, &service.parts.name));
+    let version = version_of(workload);
     Deployment::edit(workload).spec().template().metadata().annotations().insert(VERSION, version);
     for object in service.parts.objects.iter_mut().chain([workload]) {
         Object::edit(object).metadata().annotations().insert(SERVICE, service.parts.service.as_str());

@@ -11,7 +11,7 @@ use objects::views::{Container, PodSpec, PodTemplateSpec};
 use objects::{Map, Value, ValueExt, json};
 use sha2::{Digest, Sha256};
 
-const IMAGE_VOLUME: &str = "image-volumes";
+pub(crate) const IMAGE_VOLUME: &str = "image-volumes";
 
 pub(crate) struct Translated {
     pub(crate) kind: WorkloadKind,

@@ -249,3 +249,40 @@ fn a_volume_sets_the_schedule_of_its_backups() {
         assert_eq!(claim.annotation(objects::volumes::backup::SCHEDULE), expected);
     }
 }
+
+/// Returns the release, and whether its pod has an `emptyDir`. The image declares `/data`, and is inspected if it has an ID.
+fn with_stock_image(earlier: Option<&Release>, settings: &str, name: &str, id: &str) -> (Release, bool) {
+    let mut model = project(&format!("db: {{image: '{name}', {settings}}}"));
+    let settings = serde_json::from_value(json!({"Volumes": {"/data/": {}}})).unwrap();
+    let image =
+        images::Resolved { written: name.into(), name: name.into(), id: id.into(), settings, platforms: Vec::new() };
+    model.use_image("db", &image);
+    let release = match earlier {
+        Some(earlier) => after(earlier, model),
+        None => deployed_to(&Inventory::default(), model, "", Value::Null).unwrap().1,
+    };
+    let template = find(&release, "Deployment", "db")["spec"]["template"].to_string();
+    assert_eq!(template.contains("emptyDir"), template.contains(objects::compose::DECLARED_VOLUMES));
+    (release, template.contains("emptyDir"))
+}
+
+#[test]
+fn a_pod_has_an_empty_dir_only_if_its_image_can_have_data_there() {
+    for (settings, name, id, expected) in [
+        ("restart: always", "db@sha256:1", "1", false),
+        ("restart: always, deploy: {replicas: 2}", "db@sha256:1", "1", true),
+        ("restart: always", "db@sha256:1", "", true),
+        ("restart: always", "archive", "1", true),
+    ] {
+        assert_eq!(with_stock_image(None, settings, name, id).1, expected, "{settings} {name} {id}");
+    }
+}
+
+#[test]
+fn a_pod_does_not_restart_only_to_lose_an_unused_empty_dir() {
+    let (first, _) = with_stock_image(None, "restart: always", "db@sha256:1", "");
+    let (same, has_it) = with_stock_image(Some(&first), "restart: always", "db@sha256:1", "1");
+    assert!(has_it);
+    assert_eq!(find(&same, "Deployment", "db"), find(&first, "Deployment", "db"));
+    assert!(!with_stock_image(Some(&same), "restart: always, user: '1'", "db@sha256:1", "1").1);
+}
