@@ -71,6 +71,8 @@ pub struct Workload {
 #[derive(Clone, Debug)]
 pub struct Case {
     pub command: Command,
+    /// The position of the node that `--to` names.
+    pub to: Option<usize>,
     pub nodes: Vec<Node>,
     pub claims: Vec<Claim>,
     pub workloads: Vec<Workload>,
@@ -87,9 +89,12 @@ impl Case {
             disk_gib: if position == 0 { 100 } else { 1 + rng.below(14) },
         };
         let nodes = (0..2 + seed % 3).map(node).collect();
-        let mut case = Case { command, nodes, claims: Vec::new(), workloads: Vec::new() };
+        let mut case = Case { command, to: None, nodes, claims: Vec::new(), workloads: Vec::new() };
         for position in 0..=rng.below(5) {
             case.add_workload(format!("w{position}"), rng);
+        }
+        if command != Command::Drain && rng.chance(1, 4) {
+            case.to = Some(1 + rng.below(case.nodes.len() as u64 - 1) as usize);
         }
         case
     }
@@ -114,13 +119,14 @@ impl Case {
             }
         } else if rng.chance(2, 5) {
             replicas = 1;
-            let shared = self.claims.iter().find(|claim| claim.node == 0).filter(|_| rng.chance(1, 2));
-            claims.extend(shared.map(|claim| claim.name.clone()));
+            if rng.chance(1, 2) {
+                claims.extend(self.claims.iter().find(|claim| claim.node == 0).map(|claim| claim.name.clone()));
+            }
             claims.extend((0..=rng.below(2)).map(|number| self.add_claim(format!("{name}-c{number}"), 0, rng)));
         }
         let budgets = [json!({"maxUnavailable": 1}), json!({"minAvailable": 1}), json!({"maxUnavailable": 0})];
-        let budget = budgets.into_iter().nth(rng.below(14) as usize).filter(|_| !is_batch);
-        let partner = self.workloads.last().filter(|_| rng.chance(1, 10)).map(|other| other.name.clone());
+        let budget = if is_batch { None } else { budgets.into_iter().nth(rng.below(14) as usize) };
+        let partner = if rng.chance(1, 10) { self.workloads.last().map(|other| other.name.clone()) } else { None };
         self.workloads.push(Workload {
             name,
             kind,

@@ -15,7 +15,11 @@ use objects::{Key, Record, Value, json, registry};
 use scheduler::PodInfo;
 use state::View;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
+
+/// What a DaemonSet writes here, such as a socket or a driver, matters only on its own host.
+const AGENT_PATHS: [&str; 8] = ["/dev", "/etc", "/opt/cni", "/run", "/tmp", "/var/lib/kubelet", "/var/log", "/var/run"];
 
 /// The pod that a controller creates in the place of this one. It has no node yet.
 pub(super) fn replacement(pod: &Record) -> Value {
@@ -349,6 +353,9 @@ impl Rehearsal<'_> {
         } else if holds_image_volume(pod.view()) {
             self.forecast.losses.insert(format!("the data of pod {name} in its image's VOLUME, which is an emptyDir"));
         }
+        let is_data = |path: &&str| !AGENT_PATHS.iter().any(|own| Path::new(path).starts_with(own));
+        let paths = written_host_paths(pod).into_iter().filter(is_data);
+        self.forecast.losses.extend(paths.map(|path| format!("the host path {path} of pod {name}, which stays here")));
     }
 
     /// Returns the pods that fit on no other node while this one is cordoned, each with the reason.

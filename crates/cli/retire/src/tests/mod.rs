@@ -1,5 +1,6 @@
 //! Drains and retires the first node of generated clusters. After a plan without a loss, everything must still work.
 
+mod scenarios;
 mod world;
 
 use crate::cordon::Record;
@@ -46,9 +47,10 @@ fn plan(case: &Case, world: &World, fault: Option<Blindness>) -> Result<Forecast
         command => Goal::Drain { moves_volumes: command == Command::DrainWithVolumes },
     };
     let can_replace_first = fault != Some(Blindness::Replacements);
+    let to = case.to.map(|position| format!("n{position}"));
     forecast(
         &snapshot.view(),
-        Question { node: NODE, goal, to: None, needs: &needs, can_replace_first, now: world.now },
+        Question { node: NODE, goal, to: to.as_deref(), needs: &needs, can_replace_first, now: world.now },
     )
 }
 
@@ -80,6 +82,7 @@ fn check_disks(case: &Case, world: &World) -> Result<()> {
         *arrived.entry(world.node_of_claim(&claim.name)).or_default() += claim.gib;
     }
     ensure!(case.command == Command::Drain || !arrived.contains_key(NODE), "a volume has stayed");
+    ensure!(case.to.is_none_or(|to| arrived.keys().all(|node| *node == format!("n{to}"))), "--to was not followed");
     for (position, node) in case.nodes.iter().enumerate() {
         ensure!(
             arrived.get(&format!("n{position}")).is_none_or(|gib| *gib <= node.disk_gib),
@@ -180,40 +183,6 @@ fn a_plan_without_a_loss_loses_nothing() {
 fn fresh_seeds_of_plans_lose_nothing() {
     let first = testkit::seed();
     check_all(first..first + 5_000);
-}
-
-/// A Deployment of one replica on the first of two nodes.
-fn site() -> (Case, World) {
-    let is_plain = |case: &Case| match &case.workloads[..] {
-        [one] => one.kind == "Deployment" && one.replicas == 1 && !one.is_idle && one.claims.is_empty(),
-        _ => false,
-    };
-    let cases = (0..).map(Case::of).filter(is_plain).map(|case| (World::of(&case), case));
-    let mut cases = cases.filter(|(world, case)| {
-        plan(case, world, None).unwrap().pods.iter().any(|pod| matches!(pod.fate, Fate::ReplacedFirst { .. }))
-    });
-    cases.next().map(|(world, case)| (case, world)).unwrap()
-}
-
-#[test]
-fn a_replacement_that_admission_would_reject_is_a_loss() {
-    let (case, mut world) = site();
-    let labels = json!({"pod-security.kubernetes.io/enforce": "restricted"});
-    world.merge(&key(registry::NAMESPACE, "default"), &json!({"metadata": {"labels": labels}}));
-    let losses = plan(&case, &world, None).unwrap().losses;
-    assert!(losses.iter().any(|loss| loss.contains("would be rejected")), "{losses:?}");
-}
-
-#[test]
-fn a_repeated_run_fails_while_an_earlier_replacement_is_not_ready() {
-    let driven = Driven { world: site().1.into(), n_pauses: 0.into() };
-    let drain = Drain { cluster: &driven, node: NODE, interrupts_jobs: false };
-    let pod = driven.world.borrow().keys(registry::POD).remove(0);
-    let object = driven.world.borrow().get(&pod).unwrap();
-    let application = drain.applications(&[object]).unwrap().remove(0);
-    drain.confirm(&application).unwrap();
-    driven.world.borrow_mut().merge(&pod, &json!({"status": {"conditions": []}}));
-    assert!(drain.confirm(&application).unwrap_err().to_string().contains("is not ready after 10 min"));
 }
 
 #[test]
