@@ -100,7 +100,8 @@ impl Cluster {
 
     fn run_with(&self, arguments: &[&str], input: &str) -> Output {
         let mut command = testkit::balsa(&binary(), &self.dir, arguments);
-        testkit::run(command.envs(self.environment.lock().unwrap().clone()), input).unwrap()
+        command.envs(self.environment.lock().unwrap().clone());
+        testkit::run(&mut command, input).unwrap()
     }
 
     /// Runs a kubectl command that must succeed, and returns its standard output.
