@@ -5,8 +5,11 @@ use super::moves::node_of;
 use super::retirement::Site;
 use crate::cluster::Cluster;
 use crate::manual::example::Example;
+use crate::workloads::template;
+use objects::kinds::service::ANNOUNCED_BY;
+use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
-use testkit::{assert_contains, assert_empty};
+use testkit::{assert_contains, assert_empty, eventually};
 
 const CLAIM: &str = "data-db-0";
 
@@ -58,14 +61,40 @@ fn patch_under_load(test: &str, flags: &str) -> Option<String> {
     assert!(requests.len() > 100);
     assert_empty(Vec::from_iter(requests.iter().filter(|result| result.is_err())));
 
+    drain_and_resume_one_host(&cluster);
+    Some(node_of(&cluster, CLAIM))
+}
+
+/// The host announces a pool address, and has a pod that never becomes ready.
+fn drain_and_resume_one_host(cluster: &Cluster) {
+    let announcer = |name: &str| cluster.object("service", name)["metadata"]["annotations"][ANNOUNCED_BY].take();
+    let service = (0..40).map(|number| format!("pool-{number}")).find(|name| {
+        let spec = json!({"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 8080}]});
+        cluster.put("Service", name, json!({"spec": spec}));
+        eventually("an announcer", || announcer(name).as_str().map(|node| node == "worker-2"))
+    });
+    let mut never_ready = template("broken", "sleep 9999");
+    never_ready["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
+    let broken = json!({"selector": {"matchLabels": {"app": "broken"}}, "template": never_ready});
+    cluster.put("DaemonSet", "broken", json!({"spec": broken}));
+    eventually("the broken pods", || cluster.items("pods", "app=broken").len() == 3);
     cluster.ok(&["node", "drain", "worker-2"]);
+    assert!(announcer(&service.unwrap()).as_str().is_some_and(|node| node != "worker-2"));
     cluster.ok(&["node", "drain", "worker-2"]);
     let before = cluster.object("node", "worker-3")["spec"].take();
     let second = cluster.run(&["node", "drain", "worker-3"]);
     assert_contains(&String::from_utf8_lossy(&second.stdout), "loss     a second host, because worker-2 is drained");
     assert!(!second.status.success() && cluster.object("node", "worker-3")["spec"] == before);
     assert_ne!(cluster.leader(), "master-2");
-    Some(node_of(&cluster, CLAIM))
+
+    let mut config = cluster.config("master-2");
+    config["backup"] = json!({"directory": cluster.dir.join("patching")});
+    std::fs::write(cluster.dir.join("nodes/master-2/config.yaml"), config.to_string()).unwrap();
+    cluster.dev(&["kill", "master-2"]);
+    cluster.dev(&["start", "master-2"]);
+    assert_contains(&cluster.ok(&["node", "resume", "worker-2"]), "worker-2 is in service");
+    let plan = cluster.run(&["node", "retire", "--dry-run", "worker-2"]);
+    assert_contains(&String::from_utf8_lossy(&plan.stdout), "loss     the cluster's only `backup` section");
 }
 
 #[test]
