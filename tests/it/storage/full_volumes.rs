@@ -52,7 +52,7 @@ fn change(rng: &mut Rng) -> String {
     let other = format!("f{}", rng.below(6));
     let kib = 4 << rng.below(11);
     let page = rng.below(300);
-    let change = match rng.below(10) {
+    let change = match rng.below(11) {
         0 | 1 => format!("fits {kib} && data {kib} >> {file}"),
         2 => format!("truncate -s '<{kib}K' {file}"),
         3 => format!("mv -T {file} {other}"),
@@ -64,6 +64,7 @@ fn change(rng: &mut Rng) -> String {
         }
         // The space goes to a file that rsync writes earlier.
         8 => format!("n=$(du -k {file} | cut -f1); : > {file}; fits $n && data $n >> a"),
+        9 => format!("ln -fT {file} {other}"),
         _ => format!("mkdir d; mv {file} d; mv d {file}"),
     };
     format!("if [ -f {file} ]; then {change}; else rm -rf {file} a; fits {kib} && data {kib} > {file}; fi")
@@ -107,14 +108,17 @@ async fn a_tree_that_fits_on_its_source_arrives() {
 }
 
 #[tokio::test]
-async fn a_large_file_can_grow_into_the_space_of_a_deleted_one() {
+async fn a_large_file_can_grow_into_the_space_of_another() {
     let Some(site) = site("storage::full_volumes::a_large_file") else { return };
     let _disks = Disks::mount(site.path(), "ext4");
-    let mut transfer = Transfer::open(site.path()).await;
-    shell(&transfer.roots[0], "head -c 2M /dev/urandom > grown; head -c 12M /dev/urandom > deleted");
-    transfer.pass(false).await;
-    shell(&transfer.roots[0], "rm deleted; sync -f .; head -c 12M /dev/urandom >> grown");
-    transfer.finish("the file has grown").await;
+    for removal in ["rm other", "ln -f grown other"] {
+        let mut transfer = Transfer::open(site.path()).await;
+        shell(&transfer.roots[0], "head -c 2M /dev/urandom > grown; head -c 12M /dev/urandom > other");
+        transfer.pass(false).await;
+        shell(&transfer.roots[0], &format!("{removal}; sync -f .; head -c 12M /dev/urandom >> grown"));
+        transfer.finish(removal).await;
+        shell(site.path(), "rm {a,b}/persistent/volume/*; sync -f a b");
+    }
 }
 
 #[tokio::test]

@@ -221,6 +221,28 @@ async fn only_the_changed_blocks_of_large_files_are_sent() {
 }
 
 #[tokio::test]
+async fn a_hard_link_can_replace_a_directory() {
+    let Some(site) = site("storage::transfers::a_hard_link_can") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    shell(&transfer.roots[0], "echo 1 > a; mkdir b; echo 2 > b/f");
+    transfer.pass(false).await;
+    shell(&transfer.roots[0], "rm -r b; ln a b");
+    transfer.finish("after the link").await;
+}
+
+#[tokio::test]
+async fn a_large_file_whose_data_has_shifted_is_not_sent_again() {
+    let Some(site) = site("storage::transfers::a_large_file_whose_data") else { return };
+    let mut transfer = Transfer::open(site.path()).await;
+    shell(&transfer.roots[0], "head -c 8M /dev/urandom > log");
+    transfer.pass(false).await;
+    shell(&transfer.roots[0], "tail -c +8 log > new; mv new log");
+    let n_sent = transfer.pass(true).await;
+    assert!(n_sent < 3 << 20, "{n_sent}");
+    transfer.finish("after the shift").await;
+}
+
+#[tokio::test]
 async fn a_large_file_that_is_renamed_is_not_sent_again() {
     let Some(site) = site("storage::transfers::a_large_file_that_is_renamed") else { return };
     let mut transfer = Transfer::open(site.path()).await;

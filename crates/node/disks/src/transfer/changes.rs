@@ -40,6 +40,7 @@ struct Scanned {
     modified_s: Option<i64>,
     size: u64,
     used_bytes: u64,
+    is_linked: bool,
 }
 
 /// What the source sends about an entry that is not proven unchanged. Each fact is a key and a number. A target ignores
@@ -50,6 +51,8 @@ enum Fact {
     Size,
     UsedBytes,
     NotAFile,
+    /// Of a file with several names. It is the same for all of them.
+    Inode,
 }
 
 struct Unproven(HashMap<Id, i64>);
@@ -112,6 +115,7 @@ impl Scan {
                 modified_s: meta.is_file().then(|| meta.mtime()),
                 size: meta.size(),
                 used_bytes: meta.blocks() * 512,
+                is_linked: meta.nlink() > 1,
             });
             let n_names = if meta.is_dir() { 1 } else { meta.nlink().max(1) };
             scan.size.used_bytes = scan.size.used_bytes.saturating_add(meta.blocks() * 512 / n_names);
@@ -167,6 +171,9 @@ impl Scan {
             write(Fact::ModifiedSeconds, modified_s)?;
             write(Fact::Size, entry.size.cast_signed())?;
             write(Fact::UsedBytes, entry.used_bytes.cast_signed())?;
+            if entry.is_linked {
+                write(Fact::Inode, entry.stamp.inode.1.cast_signed())?;
+            }
         }
         Ok(())
     }
@@ -222,16 +229,13 @@ impl Unproven {
 pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Result<Vec<Stale>> {
     let unproven = Unproven::read(input)?;
     let mut stale = Vec::new();
+    let mut source_inodes = HashSet::new();
     // By each file with several names: whether the first is proven.
     let mut linked = HashMap::new();
-    // By position: the entry, or a directory above it, is of another type in the source.
-    let mut is_replaced = Vec::new();
-    tree::walk(root, |tree::Entry { path, id, meta, parent }| {
-        let has_other_type = unproven.get(id, if meta.is_file() { Fact::NotAFile } else { Fact::Size }).is_some();
-        let is_gone = has_other_type || is_replaced.get(parent) == Some(&true);
-        is_replaced.push(is_gone);
-        if is_gone && meta.is_file() {
-            return Ok(std::fs::remove_file(path)?);
+    tree::walk(root, |tree::Entry { path, id, meta, .. }| {
+        // rsync 3.5.0 also fails if it must replace a directory with a hard link.
+        if unproven.get(id, if meta.is_file() { Fact::NotAFile } else { Fact::Size }).is_some() {
+            return Ok(if meta.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }?);
         }
         // rsync never separates two names of a file, and a write in place would change both. It links them again. That
         // changes the `ctime`, so proven names stay, and keep their digest.
@@ -245,6 +249,10 @@ pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Re
         }
         if !meta.is_file() {
             return Ok(());
+        }
+        // Two files that have become one need only the space of one.
+        if unproven.get(id, Fact::Inode).is_some_and(|inode| !source_inodes.insert(inode)) {
+            return Ok(std::fs::remove_file(path)?);
         }
         let Some(modified_s) = unproven.get(id, Fact::ModifiedSeconds) else { return Ok(()) };
         if !is_block {
@@ -283,6 +291,7 @@ mod tests {
                 modified_s: if path.ends_with('/') { None } else { Some(0) },
                 size: 0,
                 used_bytes: 0,
+                is_linked: false,
             }
         };
         Scan { entries: words.split(' ').map(entry).collect(), started_s: 100, ..Scan::default() }

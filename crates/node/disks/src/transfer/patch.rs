@@ -2,7 +2,7 @@
 //! change. rsync also looks for shifted data, and is several times slower for that.
 //!
 //! The target sends the ID of a file, the number of its blocks and their digests. The source responds with the offset and
-//! the bytes of each block that differs, and ends with `COMPLETE` and the file's time, or with `CHANGED`. A file that is not
+//! the bytes of each block that differs, and ends with `COMPLETE` and the file's time, or with `INCOMPLETE`. A file that is not
 //! completed keeps a wrong time, so rsync copies it.
 
 use super::changes::{Large, Scan, Stale};
@@ -20,8 +20,10 @@ use std::time::{Duration, Instant};
 /// The size of a page of PostgreSQL.
 const BLOCK_BYTES: u64 = 8 << 10;
 const BUFFER_BYTES: usize = 128 << 10;
+/// A file counts as shifted if this fraction of it differs in a row.
+const SHIFTED_DIVISOR: u64 = 8;
 const COMPLETE: u64 = u64::MAX;
-const CHANGED: u64 = u64::MAX - 1;
+const INCOMPLETE: u64 = u64::MAX - 1;
 /// How much of the time without data can be made up by a burst.
 const BURST: Duration = Duration::from_millis(100);
 
@@ -69,7 +71,8 @@ fn open_scanned(large: &Large) -> Option<(File, [i64; 2])> {
     (meta.is_file() && (meta.dev(), meta.ino()) == large.inode).then(|| (file, [meta.mtime(), meta.mtime_nsec()]))
 }
 
-/// Returns the file's time, unless it cannot be read. rsync then reports an error that lasts.
+/// Returns the file's time, unless it is left to rsync: it cannot be read, or so many blocks in a row differ that its data
+/// may have shifted.
 fn send_file(
     large: &Large,
     known: &mut impl Iterator<Item = io::Result<Id>>,
@@ -78,15 +81,23 @@ fn send_file(
     let Some((file, modified)) = open_scanned(large) else { return Ok(None) };
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
     let mut buffer = [0; BLOCK_BYTES as usize];
+    let mut n_differing = 0;
     for offset in (0..large.size).step_by(BLOCK_BYTES as usize) {
         let block = block_at(&mut buffer, offset, large.size);
         if file.read_exact(block).is_err() {
             return Ok(None);
         }
-        if known.next().transpose()?.is_none_or(|known| known != digest(block)) {
-            output.write_all(&offset.to_le_bytes())?;
-            output.write_all(block)?;
+        match known.next().transpose()? {
+            Some(known) if known == digest(block) => {
+                n_differing = 0;
+                continue;
+            }
+            Some(_) if n_differing * BLOCK_BYTES > large.size / SHIFTED_DIVISOR => return Ok(None),
+            Some(_) => n_differing += 1,
+            None => {}
         }
+        output.write_all(&offset.to_le_bytes())?;
+        output.write_all(block)?;
     }
     Ok(Some(modified))
 }
@@ -105,7 +116,7 @@ pub(super) fn send(scan: &Scan, connection: &TcpStream) -> Result<()> {
         match modified {
             Some([seconds, nanoseconds]) => output
                 .write_all(&[COMPLETE.to_le_bytes(), seconds.to_le_bytes(), nanoseconds.to_le_bytes()].concat())?,
-            None => output.write_all(&CHANGED.to_le_bytes())?,
+            None => output.write_all(&INCOMPLETE.to_le_bytes())?,
         }
         output.flush()?;
     }
@@ -138,7 +149,7 @@ fn receive_file(stale: &Stale, input: &mut impl Read, mut advance: impl FnMut(u6
     let mut has_room = true;
     loop {
         match read_number(input)? {
-            CHANGED => break,
+            INCOMPLETE => break,
             COMPLETE => {
                 let tv_sec = read_number(input)?.cast_signed();
                 let tv_nsec = read_number(input)?.cast_signed();
