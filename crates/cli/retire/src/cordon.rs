@@ -1,6 +1,6 @@
 //! The marks on a node that is being emptied. `resume` removes only what the drain has set. Pure.
 
-use crate::drain::Application;
+use crate::application::Application;
 use anyhow::{Context, Result};
 use objects::maintenance::DRAINED;
 use objects::views::{Node, Object};

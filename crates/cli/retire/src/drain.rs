@@ -3,13 +3,13 @@
 //! Each workload loses one pod at a time, also without a disruption budget. The next step starts once a replacement has its
 //! node, so the scheduler decides as it did in the forecast.
 
+use crate::application::{Application, Members, Workload, controller};
 use crate::forecast::{Fate, Forecast, PodFate};
 use anyhow::{Result, bail};
 use cli_support::text::printable;
 use objects::maintenance::REPLACE_FIRST;
-use objects::views::{Object, Pod};
+use objects::views::{Deployment, Object, Pod};
 use objects::{Timestamp, Value};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use volume_commands::api::Name;
 
@@ -19,6 +19,8 @@ const START_MAX_MS: i64 = 120_000;
 pub(crate) const WAIT_MAX_MS: i64 = 600_000;
 /// A ReplicaSet keeps a replaced pod while another of its pods is not ready. After this, the pod is evicted.
 const SURPLUS_MAX_MS: i64 = 30_000;
+/// A longer wait for a pod is reported.
+const SILENCE_MAX_MS: i64 = 15_000;
 
 /// What a drain does to the cluster.
 pub(crate) trait Cluster {
@@ -27,6 +29,8 @@ pub(crate) trait Cluster {
     fn pause(&self);
     fn report(&self, line: &str);
     fn pods_in(&self, namespace: &str) -> Result<Vec<Value>>;
+    /// Null if the workload does not exist.
+    fn workload(&self, namespace: &str, workload: &Workload) -> Result<Value>;
     /// Returns the reason if a disruption budget or a webhook asks to try again.
     fn evict(&self, pod: &Value) -> Result<Option<String>>;
     fn replace_first(&self, pod: &Value) -> Result<()>;
@@ -43,36 +47,11 @@ pub(crate) struct Drain<'a> {
     pub(crate) interrupts_jobs: bool,
 }
 
-/// The pods of one application.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-enum Members {
-    OfController(String),
-    OfClaims(Vec<String>),
-}
-
-/// An application as it was before its first pod left.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Application {
-    namespace: String,
-    members: Members,
-    n_ready: usize,
-    /// Including those that have no other node.
-    n_unready: usize,
-}
-
-/// The kind and the UID.
-fn controller(pod: &Value) -> Option<(&str, &str)> {
-    let mut owners = Object::of(pod).metadata().owner_references().iter();
-    owners.find(|owner| owner.controller() == Some(true)).map(|owner| (owner.kind(), owner.uid()))
-}
-
 /// A DaemonSet's pods stop with the worker.
 pub(crate) fn must_leave(pod: &Value) -> bool {
     !Pod::of(pod).status().phase().is_finished()
         && Pod::of(pod).metadata().deletion_grace_period_seconds() != Some(0)
-        && controller(pod).is_none_or(|(kind, _)| kind != "DaemonSet")
+        && controller(pod).is_none_or(|(kind, ..)| kind != "DaemonSet")
 }
 
 pub(crate) fn is_terminating(pod: &Value) -> bool {
@@ -93,34 +72,16 @@ fn is_starting(pod: &Value, now: Timestamp) -> bool {
     is_young && must_leave(pod) && !is_terminating(pod) && !is_ready(pod) && !node_of(pod).is_empty()
 }
 
+fn not_ready(pod: &Value) -> String {
+    format!("pod {} is not ready", Name::of(pod))
+}
+
 fn uid(pod: &Value) -> &str {
     Object::of(pod).uid()
 }
 
 fn node_of(pod: &Value) -> &str {
     Pod::of(pod).spec().node_name()
-}
-
-impl Members {
-    fn of_controller(pod: &Value) -> Members {
-        Members::OfController(controller(pod).map_or(uid(pod), |(_, uid)| uid).into())
-    }
-
-    fn has(&self, pod: &Value) -> bool {
-        match self {
-            Members::OfController(own) => controller(pod).map_or(uid(pod), |(_, uid)| uid) == own,
-            Members::OfClaims(own) => {
-                inventory::pods::claims(Pod::of(pod).spec()).any(|claim| own.iter().any(|name| name == claim))
-            }
-        }
-    }
-}
-
-impl Application {
-    /// Whether one of its pods may be unready, as before the drain.
-    pub(crate) fn excuses(&self, pod: &Value) -> bool {
-        self.n_unready > 0 && Object::of(pod).namespace() == self.namespace && self.members.has(pod)
-    }
 }
 
 impl Drain<'_> {
@@ -186,7 +147,42 @@ impl Drain<'_> {
         let mut pods = self.pods(namespace, &members)?;
         pods.retain(|pod| !is_terminating(pod));
         let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
-        Ok(Application { namespace: namespace.into(), members, n_ready, n_unready: pods.len() - n_ready })
+        let workloads = pods.iter().map(Workload::of).collect::<Option<_>>().unwrap_or_default();
+        Ok(Application { namespace: namespace.into(), members, workloads, n_ready, n_unready: pods.len() - n_ready })
+    }
+
+    /// Whether its workloads have created all the pods that they want now. They can be scaled or deleted during a drain.
+    fn is_complete(&self, application: &Application) -> Result<bool> {
+        let mut pods = self.cluster.pods_in(&application.namespace)?;
+        pods.retain(|pod| must_leave(pod) && !is_terminating(pod) && !is_marked(pod));
+        for workload in &application.workloads {
+            let object = self.cluster.workload(&application.namespace, workload)?;
+            let n_wanted = Deployment::of(&object).spec().replicas().unwrap_or(0);
+            let n_pods = pods.iter().filter(|pod| Workload::of(pod).as_ref() == Some(workload)).count();
+            if !is_terminating(&object) && (n_pods as i64) < n_wanted {
+                return Ok(false);
+            }
+        }
+        Ok(!application.workloads.is_empty())
+    }
+
+    /// Waits until there is no obstacle, and reports one that lasts. Returns the one that remains after 10 min.
+    fn wait_for(&self, mut obstacle: impl FnMut() -> Result<Option<String>>) -> Result<Option<String>> {
+        let mut last = None;
+        let mut reported = None;
+        let started = self.cluster.now();
+        self.wait(WAIT_MAX_MS, || {
+            last = obstacle()?;
+            if let Some(why) = &last
+                && last != reported
+                && self.cluster.now().since_ms(started) > SILENCE_MAX_MS
+            {
+                self.cluster.report(&format!("Waiting: {why}."));
+                reported = last.clone();
+            }
+            Ok(last.is_none())
+        })?;
+        Ok(last)
     }
 
     /// Waits for a budget without a limit, because only the user can decide to break it.
@@ -203,8 +199,8 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Whether an earlier pod of the application is still being replaced.
-    fn is_replacing(&self, application: &Application, next: &str) -> Result<bool> {
+    /// Why an earlier pod of the application has not been replaced yet.
+    fn replacing(&self, application: &Application, next: &str) -> Result<Option<String>> {
         let pods = self.pods(&application.namespace, &application.members)?;
         let now = self.cluster.now();
         let newest = pods.iter().max_by_key(|pod| Object::of(pod).metadata().creation_timestamp());
@@ -212,51 +208,56 @@ impl Drain<'_> {
             let since = Pod::of(pod).status().conditions().find("Ready").last_transition_time();
             is_ready(pod) && !is_marked(pod) && since.is_some_and(|since| now.since_ms(since) > SURPLUS_MAX_MS)
         };
-        let has_all = pods.iter().filter(|pod| !is_marked(pod)).count() >= application.n_ready + application.n_unready;
-        let mut is_replacing = false;
-        for pod in pods.iter().filter(|pod| uid(pod) != next) {
-            if is_marked(pod) && !is_terminating(pod) && has_all && newest.is_some_and(has_served) {
+        let others = || pods.iter().filter(|pod| uid(pod) != next);
+        for pod in others().filter(|pod| is_marked(pod) && !is_terminating(pod)) {
+            if newest.is_some_and(has_served) && self.is_complete(application)? {
                 self.cluster.evict(pod)?;
             }
-            is_replacing |=
-                if node_of(pod) == self.node { is_terminating(pod) || is_marked(pod) } else { is_starting(pod, now) };
         }
-        Ok(is_replacing)
+        let starting = others().find(|pod| node_of(pod) != self.node && is_starting(pod, now));
+        let leaving = others().find(|pod| node_of(pod) == self.node && (is_terminating(pod) || is_marked(pod)));
+        Ok(starting.map(not_ready).or(leaving.map(|pod| format!("pod {} has not stopped", Name::of(pod)))))
+    }
+
+    /// Why the application serves worse than before.
+    fn shortfall(&self, application: &Application) -> Result<Option<String>> {
+        let replacing = self.replacing(application, "")?;
+        // First, so that a pod that is created in between is seen as unready.
+        let is_complete = self.is_complete(application)?;
+        let mut pods = self.pods(&application.namespace, &application.members)?;
+        pods.retain(|pod| !is_terminating(pod) && !is_marked(pod));
+        let unready = Vec::from_iter(pods.iter().filter(|pod| !is_ready(pod)));
+        let is_down = application.n_ready > 0 && pods.len() == unready.len();
+        if let Some(pod) = unready.last()
+            && (is_down || unready.len() > application.n_unready)
+        {
+            return Ok(Some(not_ready(pod)));
+        }
+        if is_down && !is_complete {
+            return Ok(Some(format!("a pod in namespace {} has no replacement", application.namespace)));
+        }
+        Ok(replacing)
     }
 
     fn until_serving(&self, application: &Application) -> Result<()> {
-        let mut missing = String::new();
-        let is_serving = || {
-            let is_replacing = self.is_replacing(application, "")?;
-            let mut pods = self.pods(&application.namespace, &application.members)?;
-            pods.retain(|pod| !is_terminating(pod) && !is_marked(pod));
-            let unready = Vec::from_iter(pods.iter().filter(|pod| !is_ready(pod)));
-            if let Some(pod) = unready.first() {
-                missing = format!(
-                    "; `kubectl describe pod -n {} {}` shows why",
-                    application.namespace,
-                    Object::of(pod).name()
-                );
-            }
-            let has_ready = application.n_ready == 0 || pods.len() > unready.len();
-            Ok(!is_replacing && has_ready && unready.len() <= application.n_unready)
-        };
-        if !self.wait(WAIT_MAX_MS, is_serving)? {
-            bail!("a replacement in namespace {} is not ready after 10 min{missing}", application.namespace);
-        }
-        Ok(())
+        let Some(why) = self.wait_for(|| self.shortfall(application))? else { return Ok(()) };
+        bail!(
+            "{why} after 10 min; see `kubectl get events -n {}`, and run this command again or `balsa node resume {}`",
+            application.namespace,
+            self.node
+        )
     }
 
     fn replace(&self, planned: &PodFate, applications: &mut Vec<Application>) -> Result<()> {
         let Some(pod) = self.find(planned)? else { return Ok(()) };
         let namespace = &planned.name.namespace;
         let members = Members::of_controller(&pod);
-        let known = applications.iter().position(|application| application.members == members);
+        let known = applications.iter().position(|known| known.namespace == *namespace && known.members == members);
         let mut application = match known {
             Some(position) => applications.remove(position),
             None => self.application(namespace, members)?,
         };
-        if !self.wait(WAIT_MAX_MS, || Ok(!self.is_replacing(&application, &planned.uid)?))? {
+        if self.wait_for(|| self.replacing(&application, &planned.uid))?.is_some() {
             self.until_serving(&application)?;
         }
         let earlier = self.pods(namespace, &application.members)?;
@@ -273,8 +274,13 @@ impl Drain<'_> {
             application.n_ready = application.n_ready.saturating_sub(usize::from(is_ready(&pod)));
             application.n_unready += usize::from(is_ready(&pod));
         } else if !is_marked(&pod) {
-            let is_new = |pod: &Value| !earlier.contains(uid(pod)) && !node_of(pod).is_empty();
-            if !self.wait(WAIT_MAX_MS, || Ok(self.pods(namespace, &application.members)?.iter().any(is_new)))? {
+            let is_placed = || {
+                let is_complete = self.is_complete(&application)?;
+                let mut new = self.pods(namespace, &application.members)?;
+                new.retain(|pod| !earlier.contains(uid(pod)));
+                Ok(new.iter().any(|pod| !node_of(pod).is_empty()) || (new.is_empty() && is_complete))
+            };
+            if !self.wait(WAIT_MAX_MS, is_placed)? {
                 bail!(
                     "pod {} has no replacement on a node after 10 min; see `kubectl get events -n {namespace}`",
                     planned.name

@@ -2,6 +2,7 @@
 //!
 //! They only write requests and read their results. None keeps a state outside the cluster, so each can be repeated.
 
+mod application;
 mod copies;
 mod cordon;
 mod drain;
@@ -69,7 +70,7 @@ pub struct DrainArgs {
     #[arg(long, value_name = "NODE", requires = "move_volumes")]
     to: Option<String>,
     /// Bytes per second for each volume, such as 50Mi. Defaults to the claim's own limit, or 100Mi.
-    #[arg(long, requires = "move_volumes")]
+    #[arg(long, requires = "move_volumes", value_parser = rate)]
     rate: Option<String>,
     /// Print the plan, and change nothing. Exits with 1 if something blocks it.
     #[arg(long)]
@@ -123,7 +124,7 @@ struct Options {
     #[arg(long)]
     discard_layers: bool,
     /// Bytes per second for each volume, such as 50Mi. Defaults to the claim's own limit, or 100Mi.
-    #[arg(long, conflicts_with = "lost")]
+    #[arg(long, conflicts_with = "lost", value_parser = rate)]
     rate: Option<String>,
 }
 
@@ -134,6 +135,14 @@ pub trait Membership {
     fn retire_worker(&self, access: &Access, node: &str) -> Result<()>;
     /// Returns the cluster's warning, if any.
     fn remove_master(&self, access: &Access, name: &str, discards_layers: bool) -> Result<String>;
+}
+
+/// The masters would reject a wrong rate only after the node is cordoned.
+fn rate(text: &str) -> Result<String, &'static str> {
+    let claim = objects::json!({"metadata": {"annotations": {volume_moves::RATE: text}}});
+    let mut errors = Default::default();
+    volume_moves::validate(objects::views::Object::of(&claim), None, &mut errors);
+    if errors.is_empty() { Ok(text.into()) } else { Err("must be the bytes per second, from 1Mi to 100Gi") }
 }
 
 fn confirm(name: &str) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The requests of a drain, to a real cluster.
 
+use crate::application::Workload;
 use crate::drain::{Cluster, WAIT_MAX_MS, must_leave};
 use crate::host;
 use anyhow::Result;
@@ -50,6 +51,10 @@ impl Cluster for Remote<'_> {
 
     fn pods_in(&self, namespace: &str) -> Result<Vec<Value>> {
         self.api.pods_in(namespace)
+    }
+
+    fn workload(&self, namespace: &str, workload: &Workload) -> Result<Value> {
+        Ok(self.api.get(&inventory::resource(&workload.kind).path(namespace, &workload.name))?.unwrap_or_default())
     }
 
     fn evict(&self, pod: &Value) -> Result<Option<String>> {

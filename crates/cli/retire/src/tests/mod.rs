@@ -127,7 +127,7 @@ fn check(seed: u64, fault: Option<Blindness>) -> Result<bool> {
     let object = world.get(&node).unwrap();
     world.merge(&node, &Record::new(&object, Vec::new()).start(&object));
     world.ends_jobs = true;
-    let driven = Driven { world: world.into(), n_pauses: 0.into() };
+    let driven = Driven::new(world);
     Drain { cluster: &driven, node: NODE, interrupts_jobs: false }.run(&forecast)?;
     let mut world = driven.world.into_inner();
     world.settle();

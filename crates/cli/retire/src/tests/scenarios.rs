@@ -2,7 +2,7 @@
 
 use super::plan;
 use super::world::{Driven, NODE, World, key};
-use crate::drain::Drain;
+use crate::drain::{Cluster, Drain};
 use crate::forecast::{Fate, Forecast, Goal, Question, forecast};
 use generators::maintenance::{Case, Claim, Command, Workload};
 use objects::{Value, json, registry};
@@ -33,7 +33,7 @@ fn a_replacement_that_admission_would_reject_is_a_loss() {
 
 #[test]
 fn a_repeated_run_fails_while_an_earlier_replacement_is_not_ready() {
-    let driven = Driven { world: site().1.into(), n_pauses: 0.into() };
+    let driven = Driven::new(site().1);
     let drain = Drain { cluster: &driven, node: NODE, interrupts_jobs: false };
     let pod = driven.world.borrow().keys(registry::POD).remove(0);
     let object = driven.world.borrow().get(&pod).unwrap();
@@ -41,6 +41,51 @@ fn a_repeated_run_fails_while_an_earlier_replacement_is_not_ready() {
     drain.confirm(&application).unwrap();
     driven.world.borrow_mut().merge(&pod, &json!({"status": {"conditions": []}}));
     assert!(drain.confirm(&application).unwrap_err().to_string().contains("is not ready after 10 min"));
+}
+
+#[test]
+fn a_drain_ends_if_its_workload_is_rolled_out_or_scaled_to_zero_meanwhile() {
+    let rollout = json!({"template": {"metadata": {"annotations": {"version": "2"}}}});
+    for (spec, n_ready) in [(rollout, 1), (json!({"replicas": 0}), 0)] {
+        let (case, mut world) = site();
+        let planned = plan(&case, &world, None).unwrap();
+        world.merge(&key(registry::NODE, NODE), &json!({"spec": {"unschedulable": true}}));
+        let mut driven = Driven::new(world);
+        driven.interference =
+            Box::new(move |world| world.merge(&key(registry::DEPLOYMENT, "w0"), &json!({"spec": spec})));
+        Drain { cluster: &driven, node: NODE, interrupts_jobs: false }.run(&planned).unwrap();
+        let mut world = driven.world.into_inner();
+        world.settle();
+        assert_eq!(world.n_ready().values().sum::<usize>(), n_ready);
+        assert_eq!(world.view().pods_of_node(NODE).count(), 0);
+    }
+}
+
+#[test]
+fn a_repeated_drain_ends_beside_a_replica_that_is_never_ready() {
+    let (case, _) = site();
+    let workload = Workload {
+        replicas: 2,
+        is_one_per_node: false,
+        has_host_port: false,
+        selects_fast: false,
+        budget: None,
+        ..case.workloads[0].clone()
+    };
+    let mut world = with_claims(&[], vec![workload]);
+    let pods = world.keys(registry::POD);
+    world.merge(&pods[0], &json!({"spec": {"nodeName": "n1"}, "status": {"conditions": []}}));
+    world.merge(&pods[1], &json!({"spec": {"nodeName": NODE}}));
+    world.merge(&key(registry::NODE, NODE), &json!({"spec": {"unschedulable": true}}));
+    world.now = world.now.plus_ms(200_000);
+    let marked = world.get(&pods[1]).unwrap();
+    let driven = Driven::new(world);
+    driven.replace_first(&marked).unwrap();
+    driven.world.borrow_mut().settle();
+    assert!(driven.world.borrow().get(&pods[1]).is_some());
+    let planned = retirement(&driven.world.borrow(), &BTreeMap::new());
+    Drain { cluster: &driven, node: NODE, interrupts_jobs: false }.run(&planned).unwrap();
+    assert!(driven.world.borrow().get(&pods[1]).is_none());
 }
 
 fn retirement(world: &World, needs: &BTreeMap<String, Need>) -> Forecast {
@@ -120,4 +165,9 @@ fn the_claims_of_a_finished_compose_service_move_together() {
     };
     assert_eq!(n_moves(json!({objects::compose::REPLACE_DELETED_PODS: "true"})), 1);
     assert_eq!(n_moves(json!({})), 2);
+}
+
+#[test]
+fn a_rate_that_the_masters_would_reject_is_no_valid_argument() {
+    assert_eq!(["50Mi", "1", "fast"].map(|text| crate::rate(text).is_ok()), [true, false, false]);
 }

@@ -1,5 +1,6 @@
 //! A cluster in memory, with the real controllers, scheduler and mover. Its workers do at once what they are asked.
 
+use crate::application;
 use crate::drain::{Cluster, is_ready};
 use anyhow::{Result, ensure};
 use controllers::{Action, Controller, Facts};
@@ -240,7 +241,15 @@ impl World {
 /// The world, as a drain uses it.
 pub(super) struct Driven {
     pub(super) world: RefCell<World>,
-    pub(super) n_pauses: Cell<usize>,
+    n_pauses: Cell<usize>,
+    /// What a user does as soon as a pod is marked for its replacement.
+    pub(super) interference: Box<dyn Fn(&mut World)>,
+}
+
+impl Driven {
+    pub(super) fn new(world: World) -> Driven {
+        Driven { world: world.into(), n_pauses: 0.into(), interference: Box::new(|_| ()) }
+    }
 }
 
 impl Cluster for Driven {
@@ -261,6 +270,11 @@ impl Cluster for Driven {
         Ok(self.world.borrow().view().list(registry::POD, namespace, None).map(|pod| pod.value()).collect())
     }
 
+    fn workload(&self, _: &str, workload: &application::Workload) -> Result<Value> {
+        let kind = registry::by_kind_name(&workload.kind).unwrap().id;
+        Ok(self.world.borrow().get(&key(kind, &workload.name)).unwrap_or_default())
+    }
+
     fn evict(&self, pod: &Value) -> Result<Option<String>> {
         Ok(self.world.borrow_mut().evict(&key(registry::POD, Object::of(pod).name())))
     }
@@ -269,6 +283,7 @@ impl Cluster for Driven {
         assert!(is_ready(pod));
         let patch = json!({"metadata": {"labels": {objects::maintenance::REPLACE_FIRST: Object::of(pod).uid()}}});
         self.world.borrow_mut().merge(&key(registry::POD, Object::of(pod).name()), &patch);
+        (self.interference)(&mut self.world.borrow_mut());
         Ok(())
     }
 
