@@ -235,7 +235,7 @@ pub(super) fn invalidate(root: &Path, input: impl BufRead, is_block: bool) -> Re
     tree::walk(root, |tree::Entry { path, id, meta, .. }| {
         // rsync 3.5.0 also fails if it must replace a directory with a hard link.
         if unproven.get(id, if meta.is_file() { Fact::NotAFile } else { Fact::Size }).is_some() {
-            return Ok(if meta.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }?);
+            return tree::remove(path);
         }
         // rsync never separates two names of a file, and a write in place would change both. It links them again. That
         // changes the `ctime`, so proven names stay, and keep their digest.

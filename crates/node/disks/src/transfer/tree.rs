@@ -77,6 +77,19 @@ pub(super) fn walk(root: &Path, mut visit: impl FnMut(Entry) -> Result<()>) -> R
     Ok(())
 }
 
+/// `runtime::tree::remove` needs `/proc`, which the helper does not have.
+pub(super) fn remove(root: &Path) -> Result<()> {
+    let mut directories = Vec::new();
+    walk(root, |entry| {
+        if !entry.meta.is_dir() {
+            return Ok(std::fs::remove_file(entry.path)?);
+        }
+        directories.push(entry.path.to_path_buf());
+        Ok(())
+    })?;
+    Ok(directories.iter().rev().try_for_each(std::fs::remove_dir)?)
+}
+
 /// Computes the digest of everything about an entry but the contents of a file.
 struct Describer {
     /// The first name of each file that has several.
