@@ -16,6 +16,7 @@ pub(crate) struct Workload {
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::enum_variant_names, reason = "the record on the Node stores these names")]
 pub(crate) enum Members {
     /// By its name. A rollout gives the pods another controller.
     OfDeployment(String),
