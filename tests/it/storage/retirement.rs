@@ -240,6 +240,8 @@ fn a_host_is_retired_under_load() {
         site.until_more_rows(11);
     });
     site.check_rows(&rows);
+    let gaps = Vec::from_iter(rows.windows(2).filter(|pair| pair[1] != pair[0] + 1));
+    assert!(gaps.len() <= 1, "a query has failed outside the pause of the move: {gaps:?}");
     assert!(
         requests.len() > 100 && requests.iter().all(Result::is_ok),
         "{:?}",
