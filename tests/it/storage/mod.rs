@@ -10,6 +10,7 @@ mod interruptions;
 mod maintenance;
 mod move_interruptions;
 mod moves;
+mod plans;
 mod repositories;
 mod retirement;
 mod s3;

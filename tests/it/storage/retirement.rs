@@ -296,7 +296,7 @@ fn a_lost_host_is_retired_and_boots_again() {
         "{}",
         site.doctor(node)
     );
-    join_again(&site, node);
+    join_again(&cluster, node);
     eventually("the list of the doctor", || {
         assert!(!site.doctor(node).contains("was retired"));
         assert_contains(&site.doctor(node), old.to_str().unwrap());
@@ -311,8 +311,8 @@ fn a_lost_host_is_retired_and_boots_again() {
 }
 
 /// As docs/operations/credentials.md describes it.
-fn join_again(site: &Site, worker: &str) {
-    let (cluster, directory) = (site.cluster, site.cluster.dir.join("nodes").join(worker));
+pub(super) fn join_again(cluster: &Cluster, worker: &str) {
+    let directory = cluster.dir.join("nodes").join(worker);
     let mut config = cluster.config(worker);
     config["token"] = cluster.ok(&["token", "create", "--name", worker]).trim().into();
     std::fs::write(directory.join("config.yaml"), config.to_string()).unwrap();
