@@ -179,7 +179,11 @@ impl Trial<'_> {
     /// Wakes each idle workload, and returns those whose pod has started.
     fn runnable(&self) -> BTreeSet<&str> {
         let mut runnable = BTreeSet::new();
-        for workload in self.case.workloads.iter().filter(|workload| workload.is_idle) {
+        // A Job would also finish without the command.
+        let is_job = |name: &String| self.case.workloads.iter().any(|one| one.name == *name && one.kind == "Job");
+        for workload in
+            self.case.workloads.iter().filter(|one| one.is_idle && !one.partner.as_ref().is_some_and(is_job))
+        {
             let woken = manifest(&Workload { replicas: 1, ..workload.clone() }, true);
             let object = format!("{}/{}", text(&woken["kind"]), workload.name);
             self.apply([woken]);

@@ -3,6 +3,7 @@
 //!
 //! Pure. The order is: the volumes with their pods, the other pods, and then a trial of every workload that has no pod.
 
+mod budgets;
 mod pods;
 mod volumes;
 
@@ -11,7 +12,7 @@ use anyhow::Result;
 use api::future_pods::{self, FuturePod};
 use objects::views::{Node, PodDisruptionBudget};
 use objects::{Key, Record, Timestamp, registry};
-use scheduler::{Model, PodInfo};
+use scheduler::{Decision, Model, PodInfo};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use volume_commands::api::Name;
@@ -114,6 +115,28 @@ impl Rehearsal<'_> {
         view
     }
 
+    /// Starts the pods that have waited for a node, and fit now. They compete with the next replacement.
+    fn place_waiting(&mut self) -> Result<View> {
+        loop {
+            let view = self.synced();
+            let decisions = scheduler::place(&mut self.model, usize::MAX);
+            let mut bindings = Vec::new();
+            for decision in decisions {
+                match decision {
+                    Decision::Bind { pod, node } => bindings.push((pod, node)),
+                    Decision::BindTogether(members) => bindings.extend(members),
+                    Decision::Preempt { .. } | Decision::Unschedulable { .. } | Decision::Gated { .. } => {}
+                }
+            }
+            if bindings.is_empty() {
+                return Ok(view);
+            }
+            for (pod, node) in bindings.iter().filter_map(|(key, node)| Some((view.get(key)?, node))) {
+                self.start(pod.value(), node)?;
+            }
+        }
+    }
+
     fn node_key(&self) -> Key {
         Key::new(registry::NODE, "", self.question.node)
     }
@@ -185,10 +208,6 @@ pub(crate) fn forecast(before: &View, question: Question) -> Result<Forecast> {
         rehearsal.move_volumes()?;
     }
     let unplaced = rehearsal.replace_pods()?;
-    match question.goal {
-        Goal::Retire => rehearsal.snapshot.remove(&rehearsal.node_key())?,
-        Goal::Drain { .. } => rehearsal.set_cordon(false)?,
-    }
     rehearsal.place_last(unplaced)?;
     if rehearsal.forecast.moves.iter().all(|one| one.to.is_some()) {
         for (pod, record) in runnable {

@@ -1,5 +1,6 @@
 //! The rehearsal of the pods that no volume's move takes away.
 
+use super::budgets::stuck_budget;
 use super::{CORDON, Fate, Goal, PodFate, Rehearsal, name_of};
 use crate::drain::must_leave;
 use anyhow::Result;
@@ -8,9 +9,7 @@ use objects::kinds::workload::scaled;
 use objects::maintenance::is_replaced_first;
 use objects::node_failure::{controller, controller_of, holds_image_volume, is_stateless};
 use objects::storage::{self, Volume};
-use objects::views::{
-    Deployment, Object, PersistentVolumeClaim, Pod, PodDisruptionBudget, ResourceQuota, RestartPolicy, Taint, Workload,
-};
+use objects::views::{Deployment, Object, PersistentVolumeClaim, Pod, ResourceQuota, RestartPolicy, Taint, Workload};
 use objects::{Key, Record, Value, json, registry};
 use scheduler::PodInfo;
 use state::View;
@@ -68,10 +67,11 @@ fn may_surge(pod: &Record, view: &View) -> bool {
     pod.header.ready && is_stateless(pod, view) && deployment.is_none_or(allows)
 }
 
-/// Whether a budget allows no eviction even when all its pods are healthy.
-fn never_allows(budget: &Record) -> bool {
-    let status = budget.view::<PodDisruptionBudget>().status();
-    status.expected_pods() <= status.desired_healthy()
+/// The pods of its controller that have a node.
+fn n_placed_like(pod: &Record, view: &View) -> usize {
+    let siblings = pod.header.controller().into_iter().flat_map(|owner| view.owned_by(&owner.uid));
+    let placed = siblings.filter(|one| one.header.node_name.is_some() && one.header.deletion.is_none());
+    placed.filter(|one| must_leave(&one.value()) && !is_replaced_first(one)).count()
 }
 
 fn written_host_paths(pod: &Record) -> Vec<&str> {
@@ -194,22 +194,6 @@ impl Rehearsal<'_> {
         }
     }
 
-    /// Counts a pod as down until the host returns. Returns the budget that does not allow that.
-    fn charge_budgets(&mut self, pod: &Record) -> Option<String> {
-        if !pod.header.ready {
-            return None;
-        }
-        let mut exceeded = None;
-        for budget in budgets_of(pod, self.before) {
-            let n_down = self.n_down.entry(budget.key.clone()).or_default();
-            *n_down += 1;
-            if *n_down > budget.view::<PodDisruptionBudget>().status().disruptions_allowed().unwrap_or(0) {
-                exceeded = Some(budget.key.name.to_string());
-            }
-        }
-        exceeded
-    }
-
     fn stay(&mut self, pod: &Record, why: String) {
         if !self.is_retiring()
             && let Some(budget) = self.charge_budgets(pod)
@@ -220,26 +204,6 @@ impl Rehearsal<'_> {
             ));
         }
         self.decide(pod, Fate::Stays { why });
-    }
-
-    fn check_eviction(&mut self, pod: &Record) {
-        let name = name_of(&pod.key);
-        match Vec::from_iter(budgets_of(pod, self.before))[..] {
-            _ if pod.header.phase.as_deref() != Some("Running") => {}
-            [] => {}
-            [budget] if !never_allows(budget) => {}
-            [budget] => {
-                let budget = &budget.key.name;
-                let why =
-                    format!("PodDisruptionBudget {budget} never allows the eviction of pod {name}; relax the budget");
-                self.forecast.blockers.insert(why);
-            }
-            _ => drop(
-                self.forecast
-                    .blockers
-                    .insert(format!("pod {name} has more than one PodDisruptionBudget; keep only one")),
-            ),
-        }
     }
 
     /// Why admission would reject the pod's replacement, even after the pod has returned its quota.
@@ -285,7 +249,7 @@ impl Rehearsal<'_> {
         }
         if is_bare {
             self.forecast.losses.insert(format!("the pod {name}, which has no controller"));
-            self.check_eviction(pod);
+            self.check_eviction(pod, view);
             self.decide(pod, Fate::Evicted { to: None });
             self.snapshot.remove(&pod.key)?;
         }
@@ -294,7 +258,7 @@ impl Rehearsal<'_> {
 
     /// Returns why the pod fits on no other node.
     fn replace(&mut self, pod: &Arc<Record>) -> Result<Option<String>> {
-        let view = self.synced();
+        let view = self.place_waiting()?;
         let new = replacement(pod);
         if is_replaced_first(pod) {
             self.decide(pod, Fate::ReplacedFirst { to: "another node".into() });
@@ -307,6 +271,7 @@ impl Rehearsal<'_> {
             && let Ok(to) = self.place(new.clone())?
         {
             self.note_left_data(pod);
+            self.forecast.blockers.extend(stuck_budget(pod, 1, &view));
             self.decide(pod, Fate::ReplacedFirst { to });
             return self.snapshot.remove(&pod.key).map(|()| None);
         }
@@ -314,7 +279,7 @@ impl Rehearsal<'_> {
         match self.place(new)? {
             Ok(to) => {
                 self.note_left_data(pod);
-                self.check_eviction(pod);
+                self.check_eviction(pod, &view);
                 self.decide(pod, Fate::Evicted { to: Some(to) });
                 Ok(None)
             }
@@ -396,24 +361,40 @@ impl Rehearsal<'_> {
             && others.flat_map(|node| self.model.pods_on(&node.name)).any(|other| other.priority < pod.priority)
     }
 
-    /// The node is gone now, or back. A workload that serves from other nodes can wait for that with one replica.
-    pub(super) fn place_last(&mut self, unplaced: Vec<(Arc<Record>, String)>) -> Result<()> {
+    /// Deletes the node or ends its cordon, and lets the replacements of `unplaced` look for a node again.
+    fn finish_node(&mut self, unplaced: &[(Arc<Record>, String)]) -> Result<View> {
         if self.is_retiring() {
-            for pod in self.snapshot.view().pods_of_node(self.question.node) {
-                self.snapshot.remove(&pod.key)?;
-            }
+            self.snapshot.view().pods_of_node(self.question.node).try_for_each(|pod| self.snapshot.remove(&pod.key))?;
+            self.snapshot.remove(&self.node_key())?;
+        } else {
+            self.set_cordon(false)?;
         }
-        for (pod, why) in unplaced {
-            let view = self.synced();
-            let name = name_of(&pod.key);
+        for (pod, _) in unplaced {
+            let mut new = replacement(pod);
+            Object::edit(&mut new).metadata().creation_timestamp().set(self.question.now);
+            self.snapshot.remove(&pod.key)?;
+            self.snapshot.put(registry::POD, &new)?;
+        }
+        self.place_waiting()
+    }
+
+    /// A workload that serves from other nodes can wait with fewer replicas until the node is gone, or back.
+    pub(super) fn place_last(&mut self, unplaced: Vec<(Arc<Record>, String)>) -> Result<()> {
+        let view = self.place_waiting()?;
+        let mut harmless = Vec::new();
+        for (pod, _) in &unplaced {
             let is_served =
-                !pod.header.ready || self.siblings_elsewhere(&pod, &view).iter().any(|other| other.header.ready);
-            let is_harmless = is_served && !self.could_preempt(&pod, &view);
+                !pod.header.ready || self.siblings_elsewhere(pod, &view).iter().any(|other| other.header.ready);
+            harmless.push(is_served && !self.could_preempt(pod, &view));
+        }
+        let last = self.finish_node(&unplaced)?;
+        for ((pod, why), is_harmless) in unplaced.into_iter().zip(harmless) {
+            let name = name_of(&pod.key);
             let budget = self.charge_budgets(&pod);
-            let has_node_later = !self.is_retiring() || self.place(replacement(&pod))?.is_ok();
+            let has_node_later = n_placed_like(&pod, &last) >= n_placed_like(&pod, self.before);
             if is_harmless && has_node_later && budget.is_none() {
                 self.note_left_data(&pod);
-                self.check_eviction(&pod);
+                self.check_eviction(&pod, &view);
                 self.decide(&pod, Fate::Evicted { to: None });
                 continue;
             }

@@ -1,5 +1,6 @@
 //! The rehearsal of the moves of a node's volumes.
 
+use super::budgets::stuck_budget;
 use super::pods::replacement;
 use super::{Fate, Rehearsal, VolumeMove, name_of};
 use anyhow::Result;
@@ -57,7 +58,7 @@ impl Rehearsal<'_> {
 
     /// Returns the claims that move with this one.
     fn move_group(&mut self, claim: &Arc<Record>) -> Result<Vec<Key>> {
-        let view = self.synced();
+        let view = self.place_waiting()?;
         let from = self.question.node;
         let request = self.question.to.map_or(Request::From(from.into()), |to| Request::To(to.into()));
         let Some(mut plan) = Plan::of(claim, &request, &view, self.question.now) else { return Ok(Vec::new()) };
@@ -77,6 +78,9 @@ impl Rehearsal<'_> {
                 self.rejection(pod)?
                     .map(|why| format!("the replacement of pod {} would be rejected: {why}", pod.key.name)),
             );
+        }
+        if plan.blockers.is_empty() {
+            plan.blockers.extend(plan.pods.iter().filter_map(|pod| stuck_budget(pod, 0, &view)));
         }
         let (copies, running_to) = running_move(&plan, &view);
         let claims = plan.claims();

@@ -151,7 +151,13 @@ fn check(seed: u64, fault: Option<Blindness>) -> Result<bool> {
         ensure!(n_ready.get(name) >= Some(n_before), "{name} has lost a replica");
     }
     let now_runnable = runnable(&case, &world);
-    let lost = runnable(&case, &before).into_iter().find(|name| !is_finite(name) && !now_runnable.contains(name));
+    // The Jobs would also have finished without the command, and an idle workload can need the pod of one.
+    let mut untouched = before.fork();
+    untouched.ends_jobs = true;
+    untouched.settle();
+    untouched.ends_jobs = false;
+    let could_run = &runnable(&case, &before) & &runnable(&case, &untouched);
+    let lost = could_run.into_iter().find(|name| !is_finite(name) && !now_runnable.contains(name));
     ensure!(lost.is_none(), "{lost:?} can no longer run");
     Ok(true)
 }
@@ -177,6 +183,19 @@ fn check_all(seeds: std::ops::Range<u64>) {
 #[test]
 fn a_plan_without_a_loss_loses_nothing() {
     check_all(0..100);
+}
+
+#[test]
+fn pods_that_wait_for_a_node_are_part_of_the_plan() {
+    // They take the place of a replacement, or keep a budget from allowing a move.
+    for seed in [1_798_923_626, 1_798_924_223, 1_798_924_792, 1_798_925_759] {
+        check(seed, None).unwrap();
+    }
+}
+
+#[test]
+fn a_pod_is_evicted_without_a_node_only_if_it_fits_after_the_resume() {
+    assert!(!check(1_798_924_241, None).unwrap());
 }
 
 #[test]
