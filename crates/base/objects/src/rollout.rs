@@ -160,7 +160,7 @@ pub fn canary_percent(deployment: &Value, set: &Value) -> Option<u8> {
 /// Warns of misspelled and misplaced annotations.
 pub(crate) fn warnings(deployment: &Value) -> Vec<String> {
     let keys = Deployment::of(deployment).metadata().annotations().iter().map(|(key, _)| key);
-    let others = [crate::fence::AFTER, "balsa.dev/last-applied-configuration"];
+    let others = [crate::fence::AFTER, crate::volumes::moves::FOLLOWS, "balsa.dev/last-applied-configuration"];
     let is_known = |key: &&str| SETTINGS.contains(key) || STATE.contains(key) || others.contains(key);
     let unknown = keys.filter(|key| key.starts_with("balsa.dev/") && !is_known(key));
     let unknown = unknown.map(|key| {

@@ -8,6 +8,7 @@ mod commit;
 mod decode;
 mod hooks;
 mod prepare;
+mod replicas;
 mod validate;
 mod warnings;
 

@@ -28,7 +28,7 @@ pub(super) fn about_content(kind: &Kind, object: &Value) -> Vec<String> {
     [own, objects::ignored::warnings(kind.id, object), bare.chain(unserved).collect()].concat()
 }
 
-/// The warnings that depend on other objects: for a claim, an Ingress of the built-in proxy, and a custom resource.
+/// The warnings that depend on other objects: for a Deployment, a claim, an Ingress of the built-in proxy, and a custom resource.
 pub(super) fn about_context(
     request: &Request,
     object: &Value,
@@ -36,6 +36,9 @@ pub(super) fn about_context(
     view: &View,
 ) -> Result<Vec<String>, Status> {
     let kind = request.served.kind;
+    if kind.id == registry::DEPLOYMENT {
+        return Ok(Vec::from_iter(super::replicas::warning(object, old, view)));
+    }
     if !request.subresource.is_empty() {
         return Ok(Vec::new());
     }
