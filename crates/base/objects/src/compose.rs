@@ -26,8 +26,17 @@ pub const REPLACE_DELETED_PODS: &str = "balsa.dev/replace-deleted-pods";
 pub const ALL_PORTS: &str = "balsa.dev/all-ports";
 /// On a Service with `publishNotReadyAddresses`: pods that are not ready get traffic only while none is ready.
 pub const PREFER_READY: &str = "balsa.dev/prefer-ready";
+/// On a Service: further names in its namespace, separated by commas. They can have underscores and dots.
+pub const DNS_NAMES: &str = "balsa.dev/dns-names";
+pub const DNS_NAMES_MAX: usize = 16;
 /// The image of a pod that only holds a claim for a copy. It is never pulled.
 pub const COPY_IMAGE: &str = "balsa.invalid/volume-copy";
+
+/// Whether `DNS_NAMES` can have this name. With a namespace and the cluster's domain, it fits into 253 bytes.
+pub fn is_dns_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+    name.len() <= 170 && name.split('.').all(|label| (1..64).contains(&label.len()) && label.bytes().all(is_allowed))
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkloadKind {

@@ -55,6 +55,27 @@ pub(crate) fn plan_zone(records: &mut Records) {
     add(records, &format!("dns-version.{CLUSTER_DOMAIN}"), Record::Text("1.1.0".into()));
 }
 
+/// A headless Service repeats this many of its addresses under each further name.
+const FURTHER_ADDRESSES_MAX: usize = 32;
+
+/// A name that a Service could have is left out, so that it never hides one.
+fn add_further_names(name: &Name, service: &Service, full: &str, records: &mut Records) {
+    if service.dns_names.is_empty() {
+        return;
+    }
+    let own = records.get(&Key::Name(reversed(full).into())).into_iter().flatten();
+    let addresses = own.filter(|record| matches!(record, Record::Address(_)));
+    let addresses = Vec::from_iter(addresses.take(FURTHER_ADDRESSES_MAX).cloned());
+    let could_be_service = |name: &str| {
+        objects::validate::is_dns_label(name) && name.starts_with(|first: char| first.is_ascii_alphabetic())
+    };
+    for further in service.dns_names.iter().filter(|further| !could_be_service(further)) {
+        for address in &addresses {
+            add(records, &format!("{further}.{}.svc.{CLUSTER_DOMAIN}", name.0), address.clone());
+        }
+    }
+}
+
 pub(crate) fn plan_service(cluster: &Cluster, name: &Name, service: &Service, records: &mut Records) {
     let full = format!("{}.{}.svc.{CLUSTER_DOMAIN}", name.1, name.0);
     if let Some(target) = &service.external_name {
@@ -95,6 +116,7 @@ pub(crate) fn plan_service(cluster: &Cluster, name: &Name, service: &Service, re
             }
         }
     }
+    add_further_names(name, service, &full, records);
     for list in records.values_mut() {
         list.sort();
         list.dedup();

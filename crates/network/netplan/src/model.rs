@@ -161,6 +161,9 @@ pub struct Service {
     /// See `objects::compose::PREFER_READY`.
     #[serde(skip_serializing_if = "is_default")]
     pub prefers_ready: bool,
+    /// See `objects::compose::DNS_NAMES`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_names: Vec<String>,
     /// See `project::PUBLIC_MASTERS_ANNOTATION`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub public_masters: Vec<String>,

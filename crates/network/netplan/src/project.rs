@@ -110,8 +110,15 @@ pub fn service(object: &Value) -> model::Service {
         proxy_guests: object.annotation(PROXY_GUESTS_ANNOTATION).unwrap_or("").into(),
         all_ports: object.annotation(objects::compose::ALL_PORTS) == Some("true"),
         prefers_ready: object.annotation(objects::compose::PREFER_READY) == Some("true"),
+        dns_names: dns_names(object),
         public_masters: public_masters(object),
     }
+}
+
+fn dns_names(object: &Value) -> Vec<String> {
+    use objects::compose::{DNS_NAMES, DNS_NAMES_MAX, is_dns_name};
+    let listed = object.annotation(DNS_NAMES).unwrap_or("").split(',').take(DNS_NAMES_MAX);
+    listed.map(str::trim).filter(|name| is_dns_name(name)).map(String::from).collect()
 }
 
 fn public_masters(object: &Value) -> Vec<String> {

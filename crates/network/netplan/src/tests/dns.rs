@@ -82,3 +82,16 @@ fn the_name_of_the_registry_is_not_forwarded() {
     let found = ["balsa.internal", "a.balsa.internal", "other.internal"].map(|name| zone.lookup(name));
     assert_eq!(found, [Lookup::NoSuchName, Lookup::NoSuchName, Lookup::Foreign]);
 }
+
+#[test]
+fn a_service_has_the_further_names_that_no_service_can_have() {
+    let mut worker = Worker::new();
+    let annotations = json!({objects::compose::DNS_NAMES: "my_db, db.internal,2nd,web,no name"});
+    let service = json!({"metadata": {"annotations": annotations}, "spec": {"clusterIPs": ["10.96.0.20"]}});
+    worker.set("service/shop/my-db", crate::project::service(&service));
+    let mut zone = Zone::default();
+    zone.apply(worker.update().records);
+    let own = Lookup::Found(addresses(&["10.96.0.20"]).into());
+    let resolves = |name: &str| zone.lookup(&format!("{name}.shop.svc.cluster.local")) == own;
+    assert_eq!(["my_db", "db.internal", "2nd", "web", "no name"].map(resolves), [true, true, true, false, false]);
+}
