@@ -35,7 +35,7 @@ pub use cluster::{Cluster, Dirty};
 pub use derived::{Change, Changes};
 pub use planner::{Diff, Frontend, HealthCheck, HostPort, Local, LocalPod, Planner};
 pub use rules::SERVICE_MARK;
-pub use rules::proxy_peer::{PROXY_LABEL, PROXY_MARK, PROXY_PEER_CAPABILITY};
+pub use rules::proxy_peer::{PROXY_LABEL, PROXY_MARK, PROXY_PEER_CAPABILITY, PROXY_SOURCE_CAPABILITY};
 
 /// The bridge that the pods of a node are attached to.
 pub const BRIDGE: &str = "balsa0";

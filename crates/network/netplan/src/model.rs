@@ -96,6 +96,9 @@ pub struct Node {
     /// It has `PROXY_PEER_CAPABILITY`.
     #[serde(skip_serializing_if = "is_default")]
     pub marks_proxy: bool,
+    /// It has `PROXY_SOURCE_CAPABILITY`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub knows_proxy_source: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub tunnel: Option<TunnelIdentity>,
 }

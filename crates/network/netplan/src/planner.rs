@@ -169,7 +169,7 @@ impl Planner {
             });
             self.contribute(Owner::Pods, |out| rules::base::plan_pods(context, out));
         }
-        if local_changed || dirty.policies {
+        if local_changed || dirty.policies || dirty.nodes {
             self.contribute(Owner::Policies, |out| rules::policy::plan(context, out));
         }
         if everything || dirty.nodes || dirty.evicted {

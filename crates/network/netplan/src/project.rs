@@ -61,6 +61,7 @@ pub fn node(node: &Value) -> model::Node {
         pod_cidrs: parsed(Node::of(node).spec().pod_cidrs()),
         zone: node.label(ZONE).unwrap_or("").into(),
         marks_proxy: objects::kinds::node::has_capability(node, crate::PROXY_PEER_CAPABILITY),
+        knows_proxy_source: objects::kinds::node::has_capability(node, crate::PROXY_SOURCE_CAPABILITY),
         tunnel: None,
     }
 }

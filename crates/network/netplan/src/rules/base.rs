@@ -88,6 +88,7 @@ fn nat(context: Context, family: Family, items: &mut Items) {
         format!("ct status dnat {f} saddr . {f} daddr @hairpin masquerade fully-random"),
         format!("ct status dnat {f} saddr {loopback} oifname \"{BRIDGE}\" masquerade fully-random"),
     ];
+    lines.extend(super::proxy_peer::source_rule(context, family, items));
     for services in of_family(&settings.service_cidrs, family) {
         let from_outside = outside(&format!("{f} saddr"), &pods);
         lines.push(format!("ct original {f} daddr {services} {from_outside}oifname != \"lo\" {masquerade}"));

@@ -301,7 +301,7 @@ impl<'a> Compiler<'a> {
         if direction == Direction::Ingress
             && rule.peers.iter().any(|peer| proxy_peer::is_selected(self.context, namespace, peer))
         {
-            peers.push(proxy_peer::matcher(family));
+            peers.extend(proxy_peer::matchers(family));
         }
         let allowed = |(cidr, except): &(IpNet, Vec<IpNet>)| {
             ranges::without(
@@ -316,6 +316,9 @@ impl<'a> Compiler<'a> {
             for (cidr, except) in &blocks {
                 peers.push(format!("{other_end} {cidr} {}", outside(&other_end, &of_family(except, family))));
             }
+        }
+        if direction == Direction::Ingress {
+            peers.extend(proxy_peer::of_blocks(self.context, family, &in_blocks, items));
         }
         if direction == Direction::Ingress || !rule.ports.iter().any(|port| port.port.is_string()) {
             return Compiled { peers, named: None };

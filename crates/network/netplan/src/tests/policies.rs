@@ -68,3 +68,19 @@ fn the_proxies_of_current_workers_are_peers_in_kube_system() {
         assert_eq!(script.contains("@proxies"), expected, "{peer}");
     }
 }
+
+#[test]
+fn a_proxy_has_its_own_address_for_the_nodes_that_know_it() {
+    let script = |cidr: &str, knows_proxy_source: bool| {
+        let mut worker = guarded(json!({}), json!({}));
+        let node = json!({"addresses": ["192.0.2.2"], "pod_cidrs": ["10.244.7.0/24"], "marks_proxy": true, "knows_proxy_source": knows_proxy_source});
+        worker.set("node/new", node);
+        let rule = json!({"from": [{"ipBlock": {"cidr": cidr}}]});
+        worker.set("networkpolicy/shop/only", json!({"policyTypes": ["Ingress"], "ingress": [rule]}));
+        crate::nft::script(&worker.update().rules)
+    };
+    assert!(script("192.0.2.0/24", true).contains("snat to") && !script("192.0.2.0/24", false).contains("snat to"));
+    assert!(script("198.51.100.0/24", true).contains("proxy_sources { 10.244.7.1 }"));
+    let is_admitted = |cidr: &str| script(cidr, true).matches("{ 10.244.7.1").count() > 1;
+    assert_eq!(["192.0.2.0/24", "198.51.100.0/24"].map(is_admitted), [true, false]);
+}

@@ -315,6 +315,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_FENCING, options.guard.is_some()),
         (known::CAPABILITY_NETWORK, network.is_some()),
         (netplan::PROXY_PEER_CAPABILITY, network.is_some()),
+        (netplan::PROXY_SOURCE_CAPABILITY, network.is_some()),
         (known::CAPABILITY_NETWORK_POLICY, network.is_some_and(|network| network.bridge_is_filtered)),
         (
             known::CAPABILITY_ROUTES,
