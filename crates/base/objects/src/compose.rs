@@ -26,6 +26,8 @@ pub const REPLACE_DELETED_PODS: &str = "balsa.dev/replace-deleted-pods";
 pub const ALL_PORTS: &str = "balsa.dev/all-ports";
 /// On a Service with `publishNotReadyAddresses`: pods that are not ready get traffic only while none is ready.
 pub const PREFER_READY: &str = "balsa.dev/prefer-ready";
+/// On a Service: a pod gets no traffic in the first seconds of its readiness, while an older pod is ready.
+pub const MIN_READY_SECONDS: &str = "balsa.dev/min-ready-seconds";
 /// On a Service: further names in its namespace, separated by commas. They can have underscores and dots.
 pub const DNS_NAMES: &str = "balsa.dev/dns-names";
 pub const DNS_NAMES_MAX: usize = 16;

@@ -6,13 +6,15 @@
 use crate::network::slices::{self, Group, Groups};
 use crate::wakes::versions;
 use crate::workloads::claim::owner_reference;
+use crate::workloads::replicaset::ready_since;
 use crate::{Context, Definition, Plan};
+use objects::compose::MIN_READY_SECONDS;
 use objects::kinds::endpoint_slice::SERVICE_NAME;
 use objects::node_failure::is_last_resort;
 use objects::views::{Endpoint, Endpoints, Pod, Service, ServicePort, ServiceType};
-use objects::{Key, Record, Value, ValueExt, json, network, registry};
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, network, registry};
 use state::{Event, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -70,7 +72,7 @@ fn services_of_node(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
-    let mut plan = wanted(key, context.view);
+    let mut plan = wanted(key, context.view, context.now);
     // A terminating namespace accepts no new object, but its pods must leave their Services before they stop.
     let namespace = context.view.get(&Key::new(registry::NAMESPACE, "", &key.namespace));
     if namespace.is_some_and(|namespace| namespace.header.deletion.is_some()) {
@@ -87,7 +89,7 @@ fn creates(action: &crate::Action) -> bool {
     }
 }
 
-fn wanted(key: &Key, view: &state::View) -> Plan {
+fn wanted(key: &Key, view: &state::View, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let stored = view.get(&Key { kind: registry::ENDPOINTS, ..key.clone() });
     let is_ours = |record: &&Arc<Record>| record.header.labels.get(MANAGED.0).is_some_and(|value| value == MANAGED.1);
@@ -106,7 +108,9 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
     }
     match &record.header.selector {
         Some(selector) if Service::of(&service).spec().type_() != ServiceType::ExternalName => {
-            let groups = selected(Service::of(&service), &view.pods_labelled(&key.namespace, selector), view);
+            let pods = view.pods_labelled(&key.namespace, selector);
+            let unproven = unproven(record, &pods, now, &mut plan);
+            let groups = selected(Service::of(&service), &pods, &unproven, view);
             slices::delete_all(key, &[MIRROR_CONTROLLER], view, &mut plan);
             slices::reconcile(record, owner_reference(record), (SLICE_CONTROLLER, &labels), &groups, view, &mut plan);
             write_endpoints(Service::of(&service), labels, &groups, stored, &mut plan);
@@ -135,6 +139,24 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
     plan
 }
 
+/// The ready pods that `MIN_READY_SECONDS` keeps from receiving traffic.
+fn unproven<'a>(service: &Record, pods: &[&'a Arc<Record>], now: Timestamp, plan: &mut Plan) -> BTreeSet<&'a Key> {
+    let Some(seconds) = service.annotation(MIN_READY_SECONDS).and_then(|text| text.parse::<u16>().ok()) else {
+        return BTreeSet::new();
+    };
+    let mut remaining_ms = BTreeMap::new();
+    let mut has_proven = false;
+    for pod in pods.iter().filter(|pod| pod.header.ready && pod.header.deletion.is_none()) {
+        let since = ready_since(pod.view()).unwrap_or_default();
+        match since.plus_secs(seconds.into()).since_ms(now) {
+            ..=0 => has_proven = true,
+            ms => _ = remaining_ms.insert(&pod.key, ms),
+        }
+    }
+    remaining_ms.values().for_each(|ms| plan.wake_after(*ms));
+    if has_proven { remaining_ms.into_keys().collect() } else { BTreeSet::new() }
+}
+
 /// A port as slices and Endpoints list it.
 fn port_entry(port: ServicePort, number: Option<i64>) -> Value {
     let mut entry = json!({"name": port.name(), "protocol": port.protocol(), "port": number});
@@ -158,7 +180,7 @@ fn target_ports(service: Service, pod: &Value) -> Vec<Value> {
 }
 
 /// The fields of a pod that its endpoint depends on and that its header lacks.
-fn selected(service: Service, pods: &[&Arc<Record>], view: &View) -> Groups {
+fn selected(service: Service, pods: &[&Arc<Record>], unproven: &BTreeSet<&Key>, view: &View) -> Groups {
     let families = Vec::from_iter(service.spec().ip_families());
     let has_named_ports = service.spec().ports().iter().any(|port| port.target_port().as_str().is_some());
     let mut groups = Groups::new();
@@ -166,9 +188,10 @@ fn selected(service: Service, pods: &[&Arc<Record>], view: &View) -> Groups {
         let header = &pod.header;
         let ports = target_ports(service, &if has_named_ports { pod.value() } else { Value::Null });
         let terminating = header.deletion.is_some();
-        let ready = service.spec().publish_not_ready_addresses() || header.ready && !terminating;
+        let serving = header.ready && !unproven.contains(&pod.key);
+        let ready = service.spec().publish_not_ready_addresses() || serving && !terminating;
         let mut endpoint = json!({
-            "conditions": {"ready": ready, "serving": header.ready, "terminating": terminating},
+            "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
             "targetRef": {"kind": "Pod", "namespace": pod.key.namespace, "name": pod.key.name, "uid": header.uid},
         });
         if let Some(name) = &header.node_name {

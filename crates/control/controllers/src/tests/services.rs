@@ -431,3 +431,19 @@ fn a_load_balancer_does_not_take_the_port_of_a_program_of_a_host() {
     assert!(holds(cluster.patch(&node, annotate("25/TCP"))));
     assert!(holds(cluster.patch(&node, annotate("2222/TCP"))), "a later program does not take the site down");
 }
+
+#[test]
+fn a_new_pod_gets_traffic_after_its_first_seconds_unless_it_is_needed() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let service = cluster.service("web", json!({}));
+    cluster.change(&service, |one| one.set("metadata.annotations", json!({objects::compose::MIN_READY_SECONDS: "6"})));
+    let old = cluster.backend(1, json!({}));
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.1:80 ready serving"]);
+    cluster.later(10_000).backend(2, json!({}));
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.1:80 ready serving", "10.244.0.2:80"]);
+    assert_eq!(cluster.later(6_000).endpoints("web"), ["10.244.0.1:80 ready serving", "10.244.0.2:80 ready serving"]);
+    cluster.backend(3, json!({}));
+    cluster.remove(&old);
+    cluster.remove(&Key::new(registry::POD, "default", "p2"));
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.3:80 ready serving"]);
+}
