@@ -3,6 +3,8 @@
 //! A custom resource can have a pod template anywhere, and an operator can get an image in a variable or an argument. So
 //! every occurrence of a name counts, in any field. That includes the digest that a pod's status reports for its tag.
 
+use crate::access::authorize;
+use authz::Identity;
 use objects::images::{DOMAIN, KEPT_IMAGES, by_pushed_name};
 use objects::views::Json;
 use objects::{Key, KindId, Record, registry};
@@ -54,6 +56,19 @@ fn images_in_text(text: &str) -> impl Iterator<Item = Image> {
     })
 }
 
+/// Another namespace keeps an image only if it may pull it. An object without a namespace is an administrator's.
+fn may_keep(record: &Record, repository: &Repository, view: &View) -> bool {
+    let namespace = record.key.namespace.as_str();
+    if namespace.is_empty() || namespace == repository.namespace {
+        return true;
+    }
+    let accounts = view.list(registry::SERVICE_ACCOUNT, namespace, None).map(|account| account.key.name.as_str());
+    accounts.chain(["default"]).any(|account| {
+        let identity = Identity::service_account(namespace, account);
+        authorize(view, &identity, "get", &repository.namespace, &repository.name).is_ok()
+    })
+}
+
 /// Ignores the repositories that `is_wanted` rejects.
 pub(crate) fn users(view: &View, is_wanted: impl Fn(&Repository) -> bool) -> Users {
     let with_template = objects::kinds().iter().filter(|kind| !kind.template.is_empty()).map(|kind| kind.id);
@@ -66,7 +81,12 @@ pub(crate) fn users(view: &View, is_wanted: impl Fn(&Repository) -> bool) -> Use
     let kept = view.list(registry::SECRET, "", None).flat_map(|record| {
         images_in_text(record.annotation(KEPT_IMAGES).unwrap_or("")).map(move |image| (record, image))
     });
+    let mut permitted = BTreeMap::new();
     for (record, image) in named.chain(kept).filter(|(_, image)| is_wanted(&image.repository)) {
+        let known = permitted.entry((&record.key.namespace, image.repository.clone()));
+        if !*known.or_insert_with(|| may_keep(record, &image.repository, view)) {
+            continue;
+        }
         users.entry(image.repository).or_default().entry(image.reference).or_insert_with(|| record.key.clone());
     }
     users

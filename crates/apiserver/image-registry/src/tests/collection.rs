@@ -4,6 +4,16 @@ use super::*;
 use crate::collection::{Candidates, GRACE};
 use std::time::Instant;
 
+/// From the namespace `a`.
+fn allow_pull(cluster: &Cluster, namespace: &str) {
+    let rule =
+        json!({"apiGroups": [objects::images::GROUP], "resources": [objects::images::RESOURCE], "verbs": ["get"]});
+    cluster.create(registry::ROLE, "a", "pull", json!({"rules": [rule]}));
+    let subject = json!({"kind": "ServiceAccount", "namespace": namespace, "name": "default"});
+    let binding = json!({"roleRef": {"kind": "Role", "name": "pull"}, "subjects": [subject]});
+    cluster.create(registry::ROLE_BINDING, "a", namespace, binding);
+}
+
 #[test]
 fn an_image_stays_while_any_pod_template_or_revision_names_it() {
     let cluster = Cluster::new(1, LIMITS);
@@ -21,6 +31,7 @@ fn an_image_stays_while_any_pod_template_or_revision_names_it() {
         assert_eq!(cluster.files(1), ["new"]);
     }
     cluster.create(registry::POD, "b", "user", json!({"image": "balsa.internal/a/web:1"}));
+    allow_pull(&cluster, "b");
     client.send("DELETE", "a/web/manifests/1", "").is(405, "another namespace");
     client.send("DELETE", "a/web/manifests/1?force=true", "").is(202, "");
 }
@@ -111,4 +122,22 @@ fn a_pushed_name_keeps_its_image_while_the_addresses_cannot_be_read() {
     assert_eq!(cluster.files(1), ["tagged", "used"]);
     let pull = crate::access::authorize_node(&cluster.front.store.view(), "w", None, &"a/web".parse().unwrap());
     assert!(pull.unwrap_err().to_string().contains("no pod on node w uses"));
+}
+
+#[test]
+fn another_namespace_keeps_an_image_only_if_it_may_pull_it() {
+    let cluster = Cluster::new(1, LIMITS);
+    let client = cluster.at(1);
+    let [first, second, _] = ["1", "2", "3"].map(|layer| client.push("a/web", "latest", &[layer]));
+    allow_pull(&cluster, "friend");
+    for (namespace, digest) in [("friend", first), ("stranger", second)] {
+        cluster.create(
+            registry::REPLICA_SET,
+            namespace,
+            namespace,
+            json!({"image": format!("balsa.internal/a/web@{digest}")}),
+        );
+    }
+    client.prune();
+    assert_eq!(["1", "2"].map(|layer| client.layer("GET", "a/web", layer).code), [200, 404]);
 }
