@@ -369,9 +369,11 @@ fn rehearse(
                 node => on_named_node(&mut model, key, node),
             }
         };
+        let owners = view.get(key).map(|record| record.view::<Pod>().metadata().owner_references());
         pb::Placement {
             namespace: key.namespace.to_string(),
             pod: key.name.to_string(),
+            workload: owners.and_then(|owners| owners.first()).map_or("", |owner| owner.name()).into(),
             ..outcomes.remove(key).unwrap_or_else(undecided)
         }
     };
