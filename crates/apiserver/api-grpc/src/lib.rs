@@ -1,5 +1,6 @@
 //! The gRPC face for clients: the same pipeline as REST, with typed keys and JSON bodies.
 
+mod clients;
 mod envelope;
 pub mod health;
 mod move_plans;

@@ -63,6 +63,13 @@ impl Observe for ObserveService {
             .map_err(|status| to_tonic(&status))
     }
 
+    async fn clients(&self, raw: tonic::Request<pb::ClientsRequest>) -> Result<Response<pb::ClientsResponse>, Status> {
+        crate::clients::list(&self.front, &sender_to("Clients", &raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
     async fn usage(&self, raw: tonic::Request<pb::UsageRequest>) -> Result<Response<pb::UsageResponse>, Status> {
         crate::usage::usage(&self.front, &sender_to("Usage", &raw)?, raw.into_inner())
             .await

@@ -5,6 +5,7 @@ pub mod accounting;
 pub mod audit;
 pub mod bearer;
 mod calls;
+pub mod connections;
 pub mod finish;
 pub mod gathered;
 pub mod image_trials;

@@ -34,6 +34,7 @@ pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, links_without_carrier, network_of, networks, source_for};
 pub use proxy::Ports as IngressPorts;
 pub use route_watch::{RouteWatch, foreign_routes};
+pub use stranded::each_connection;
 
 use mesh::config::Masters;
 use netplan::host::{Host, Link};

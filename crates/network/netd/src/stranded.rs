@@ -48,6 +48,16 @@ fn parse(attributes: Vec<ConntrackAttribute>) -> Option<(Flow, Vec<Tuple>)> {
     Some((Flow { is_tcp, client, frontend, target, source, mark, has_reply, is_assured }, original))
 }
 
+/// Calls `visit` with the client, the target and the protocol of each flow that has had a reply. Blocks.
+pub fn each_connection(mut visit: impl FnMut(IpAddr, SocketAddr, netplan::model::Protocol)) -> io::Result<()> {
+    use netplan::model::Protocol::{Tcp, Udp};
+    dump(&open()?, |attributes| {
+        if let Some((flow, _)) = parse(attributes).filter(|(flow, _)| flow.has_reply) {
+            visit(flow.client.ip(), flow.target, if flow.is_tcp { Tcp } else { Udp });
+        }
+    })
+}
+
 /// Deletes the selected flows, and returns them. Blocks.
 fn delete(is_selected: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
     let (socket, mut selected) = (open()?, Vec::new());

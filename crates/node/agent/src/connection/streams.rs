@@ -63,6 +63,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &open, &sender, &mut incoming).await,
         "image" => crate::images::trial::serve(&shared.options, &shared.images.cache, &sender, &mut incoming).await,
+        "clients" => crate::network::clients::serve(&shared.network, &open, &sender).await,
         "metrics" => metrics(shared, &open, &sender).await,
         "portforward" | "proxy" => crate::network::dial::carry(&shared.network, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),

@@ -3,6 +3,7 @@
 //! Until the feed names this node's pod range, whatever an earlier process set up is left alone.
 
 pub(crate) mod api;
+pub(crate) mod clients;
 pub(crate) mod detach;
 pub(crate) mod dial;
 pub(crate) mod feed;
