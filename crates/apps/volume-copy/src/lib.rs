@@ -12,8 +12,8 @@ use cli_support::progress::Progress;
 use cli_support::text::printable;
 use client::Access;
 use inventory::volume::{Location, Volume};
-use objects::Value;
 use objects::compose::CopyCommand;
+use objects::{Timestamp, Value};
 use placeholder::Placeholder;
 use runtime::copy::confined::{self, Outcome};
 use runtime::copy::{Digesting, Restrictions, Staging, Summary, has_data, pack, unpack};
@@ -160,12 +160,28 @@ pub async fn fill_claim(access: &Access, volume: &Volume, workload: &Value, time
     Ok(())
 }
 
+/// When a file of a bound claim last changed, by the clock of its node and in whole seconds. `None` if it is empty.
+pub async fn last_change(access: &Access, namespace: &str, claim: &str) -> Result<Option<Timestamp>> {
+    let command = CopyCommand::LastChange;
+    let transfer =
+        Transfer { access, namespace, claim, command, may_be_in_use: true, timeout: MOUNT_MIN, workload: None };
+    let placeholder = Placeholder::create(&transfer).await?;
+    let outcome = async { transfer.open(&placeholder).await?.outcome().await }.await;
+    placeholder.delete().await?;
+    match outcome? {
+        Outcome::LastChange(seconds) => Ok(seconds.map(|seconds| Timestamp(seconds.saturating_mul(1_000)))),
+        Outcome::Failed(why) => bail!("{}", printable(&why)),
+        Outcome::Copied(_) | Outcome::NotEmpty => bail!("the node's response is not valid"),
+    }
+}
+
 impl Transfer<'_> {
-    async fn through(&self, placeholder: &Placeholder, local: Local) -> Result<Option<Summary>> {
-        let (waiting, started) = (Progress::start("Mounting the claim"), std::time::Instant::now());
-        let opened = loop {
+    async fn open(&self, placeholder: &Placeholder) -> Result<stream::Opened> {
+        let _waiting = Progress::start("Mounting the claim");
+        let started = std::time::Instant::now();
+        loop {
             match stream::open(self, &placeholder.name).await? {
-                Ok(opened) => break opened,
+                Ok(opened) => return Ok(opened),
                 Err(why) if started.elapsed() > self.timeout => {
                     bail!(
                         "the claim was not mounted within {} s: {}",
@@ -175,10 +191,14 @@ impl Transfer<'_> {
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
             }
-        };
-        drop(waiting);
+        }
+    }
+
+    async fn through(&self, placeholder: &Placeholder, local: Local) -> Result<Option<Summary>> {
+        let opened = self.open(placeholder).await?;
         match opened.run(local, self.command).await? {
             (Outcome::NotEmpty, _) => Ok(None),
+            (Outcome::LastChange(_), _) => bail!("the node's response is not valid"),
             (Outcome::Failed(why), _) => bail!("{}", printable(&why)),
             (Outcome::Copied(remote), own) => {
                 ensure!(own.digest == remote.digest, "the node's checksum of the stream differs from this host's");

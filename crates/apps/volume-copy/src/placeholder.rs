@@ -80,7 +80,7 @@ fn pod(claim: &Value, command: CopyCommand, user: Option<&Value>, cluster: &Inve
     });
     let mut container = json!({
         "name": "copy", "image": COPY_IMAGE, "imagePullPolicy": "Never", "securityContext": security,
-        "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": command == CopyCommand::Read}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": !command.writes()}],
     });
     let (namespace, name) = (claim.namespace(), claim.name());
     // A quota can require limits. A LimitRange supplies them, and could reject these.
@@ -128,7 +128,7 @@ impl Placeholder {
             "the claim is a block volume; copy it with dd in a pod"
         );
         let is_bound = !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
-        ensure!(is_bound || transfer.command != CopyCommand::Read, "the claim has no volume yet, and so no data");
+        ensure!(is_bound || transfer.command.writes(), "the claim has no volume yet, and so no data");
         let has_claim =
             |pod: &&Value| objects::storage::claims_of(Pod::of(pod)).iter().any(|used| used.claim.name == name);
         let (earlier, users): (Vec<_>, Vec<_>) =
@@ -141,10 +141,12 @@ impl Placeholder {
         }
         for pod in earlier {
             let is_writing = pod.pointer("/spec/containers/0/volumeMounts/0/readOnly") != Some(&Value::Bool(true));
-            if is_writing && transfer.command == CopyCommand::Read && !pods::has_finished(pod) {
+            if is_writing && !transfer.command.writes() && !pods::has_finished(pod) {
                 bail!("the pod {} holds the claim for a copy into it; wait, or delete that pod", Pod::of(pod).name());
             }
-            target::remove(&rest, pod).await.context("cannot cancel an earlier copy")?;
+            if transfer.command != CopyCommand::LastChange {
+                target::remove(&rest, pod).await.context("cannot cancel an earlier copy")?;
+            }
         }
         let body = pod(claim, transfer.command, users.first().copied(), &cluster).to_string().into();
         let response =

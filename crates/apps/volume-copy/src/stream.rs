@@ -67,6 +67,14 @@ pub(super) async fn open(transfer: &Transfer<'_>, pod: &str) -> Result<Result<Op
 }
 
 impl Opened {
+    /// For a command that transfers no data.
+    pub(super) async fn outcome(mut self) -> Result<Outcome> {
+        match self.frames.message().await {
+            Ok(Some(frame)) if frame.channel == STDERR => Ok(serde_json::from_slice(&frame.data)?),
+            _ => bail!("the connection to the node was lost"),
+        }
+    }
+
     /// Returns the results of the node and of this host. The latter is empty unless the node has succeeded.
     pub(super) async fn run(self, local: Local, command: CopyCommand) -> Result<(Outcome, Summary)> {
         let (Opened { requests, mut frames }, progress) = (self, Progress::bytes("Copying"));

@@ -68,6 +68,8 @@ pub enum CopyCommand {
     Read,
     Write,
     Overwrite,
+    /// Reports when the volume last changed.
+    LastChange,
 }
 
 impl CopyCommand {
@@ -76,10 +78,16 @@ impl CopyCommand {
             CopyCommand::Read => "balsa.dev/read-volume",
             CopyCommand::Write => "balsa.dev/write-volume",
             CopyCommand::Overwrite => "balsa.dev/overwrite-volume",
+            CopyCommand::LastChange => "balsa.dev/last-change-of-volume",
         }
     }
 
     pub fn parse(name: &str) -> Option<CopyCommand> {
-        [CopyCommand::Read, CopyCommand::Write, CopyCommand::Overwrite].into_iter().find(|one| one.name() == name)
+        let all = [CopyCommand::Read, CopyCommand::Write, CopyCommand::Overwrite, CopyCommand::LastChange];
+        all.into_iter().find(|one| one.name() == name)
+    }
+
+    pub fn writes(self) -> bool {
+        matches!(self, CopyCommand::Write | CopyCommand::Overwrite)
     }
 }

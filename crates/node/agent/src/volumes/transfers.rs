@@ -154,6 +154,7 @@ pub(crate) async fn serve(
     let offer = state.offers.0.lock().get(uid).cloned().ok_or((503, "the volume is not mounted yet".to_string()))?;
     let work = match command {
         CopyCommand::Read => Work::Read,
+        CopyCommand::LastChange => Work::LastChange,
         _ if offer.is_read_only => return Err((400, "the volume is read-only".into())),
         _ => Work::Write { may_overwrite: command == CopyCommand::Overwrite },
     };

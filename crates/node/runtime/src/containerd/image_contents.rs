@@ -120,7 +120,7 @@ impl ContainerdRuntime {
         };
         let child = order.spawn().map_err(|error| cannot(&error.to_string()))?;
         match order.outcome(child).await {
-            Outcome::Copied(_) | Outcome::NotEmpty => Ok(()),
+            Outcome::Copied(_) | Outcome::NotEmpty | Outcome::LastChange(_) => Ok(()),
             Outcome::Failed(why) => Err(cannot(&why)),
         }
     }

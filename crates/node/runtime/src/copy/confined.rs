@@ -12,6 +12,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -30,6 +31,7 @@ pub enum Work {
         may_overwrite: bool,
     },
     Read,
+    LastChange,
     /// Copies `path` of an image into an empty volume. The topmost layer comes first.
     Fill {
         layers: Vec<PathBuf>,
@@ -57,6 +59,8 @@ pub struct Order {
 pub enum Outcome {
     Copied(Summary),
     NotEmpty,
+    /// The latest `ctime` in the volume, in seconds since the Unix epoch. `None` for an empty volume.
+    LastChange(Option<i64>),
     Failed(String),
 }
 
@@ -76,11 +80,7 @@ pub fn lock(directory: &File) -> io::Result<()> {
 /// The body of the process. `order` is JSON.
 pub fn run(order: &str) {
     let performed = serde_json::from_str(order).map_err(io::Error::other).and_then(|order: Order| order.perform());
-    let outcome = match performed {
-        Ok(Some(summary)) => Outcome::Copied(summary),
-        Ok(None) => Outcome::NotEmpty,
-        Err(error) => Outcome::Failed(error.to_string()),
-    };
+    let outcome = performed.unwrap_or_else(|error| Outcome::Failed(error.to_string()));
     // The worker may have exited.
     drop(serde_json::to_writer(io::stderr(), &outcome));
 }
@@ -130,6 +130,17 @@ fn fill(volume: &File, path: &str, restrictions: Restrictions) -> io::Result<Opt
     })
 }
 
+/// A write, a change of attributes, a rename and a deletion all set the `ctime` of a file or of its directory.
+fn last_change(root: &Path) -> io::Result<Option<i64>> {
+    let mut latest = None;
+    crate::tree::walk(root, |_, metadata| {
+        latest = latest.max(Some(metadata.ctime()));
+        Ok(())
+    })?;
+    let of_root = root.metadata()?.ctime();
+    Ok(latest.map(|latest| latest.max(of_root)))
+}
+
 impl Order {
     pub fn spawn(&self) -> io::Result<Child> {
         let mut command = Command::from(host_os::helpers::command(COMMAND));
@@ -150,11 +161,14 @@ impl Order {
         }
     }
 
-    /// Returns the open volume.
-    fn confine(&self) -> io::Result<File> {
+    fn limit(&self) -> io::Result<()> {
         let limits = Limits { cpu_request_milli: 250, cpu_limit_milli: None, memory_limit: Some(MEMORY_BYTES) };
         let settings = Settings { limits, pids: Some(32) };
-        cgroup_tree::confine(&self.cgroup, settings, std::process::id()).map_err(io::Error::other)?;
+        cgroup_tree::confine(&self.cgroup, settings, std::process::id()).map_err(io::Error::other)
+    }
+
+    /// Returns the open volume.
+    fn confine(&self) -> io::Result<File> {
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
         mount(NONE, "/", NONE, MsFlags::MS_SLAVE | MsFlags::MS_REC, NONE)?;
         let root = &std::path::absolute(&self.volume.path)?;
@@ -179,11 +193,21 @@ impl Order {
         Ok(volume)
     }
 
-    fn perform(&self) -> io::Result<Option<Summary>> {
+    fn perform(&self) -> io::Result<Outcome> {
         let guard = File::open(&self.volume.guard)?;
         lock(&guard)?;
         // The volume was released during the wait if its guard is gone.
         self.volume.guard.metadata()?;
+        self.limit()?;
+        if matches!(self.work, Work::LastChange) {
+            // The walk follows no link and opens no file, and it needs /proc.
+            exit_with_parent();
+            return last_change(&self.volume.path).map(Outcome::LastChange);
+        }
+        Ok(self.copy()?.map_or(Outcome::NotEmpty, Outcome::Copied))
+    }
+
+    fn copy(&self) -> io::Result<Option<Summary>> {
         let restrictions = Restrictions { spared_bytes: self.volume.spared_bytes, ..Restrictions::default() };
         let volume = self.confine()?;
         exit_with_parent();
@@ -197,8 +221,23 @@ impl Order {
             _ if Staging::COPY.is_unfinished(&volume)? => {
                 Err(io::Error::other("a copy into the volume has not finished; repeat it"))
             }
-            Work::Read => pack(&volume, io::stdout().lock()).map(Some),
+            Work::Read | Work::LastChange => pack(&volume, io::stdout().lock()).map(Some),
             Work::Fill { path, .. } => fill(&volume, path, restrictions),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_change_ignores_the_times_that_a_program_sets() {
+        let volume = tempfile::tempdir().unwrap();
+        assert_eq!(last_change(volume.path()).unwrap(), None);
+        std::fs::create_dir(volume.path().join("directory")).unwrap();
+        let file = File::create(volume.path().join("directory/file")).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_eq!(last_change(volume.path()).unwrap(), Some(file.metadata().unwrap().ctime()));
     }
 }
