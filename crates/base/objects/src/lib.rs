@@ -28,6 +28,7 @@ pub mod needs;
 pub mod node_failure;
 pub mod passes;
 pub mod patch;
+pub mod previews;
 pub mod quantity;
 pub mod record;
 pub mod references;

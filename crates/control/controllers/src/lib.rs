@@ -244,6 +244,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::storage::attribute_classes::CONTROLLER,
     workloads::stateful_set::growth::CONTROLLER,
     workloads::followers::CONTROLLER,
+    cluster::previews::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

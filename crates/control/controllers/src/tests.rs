@@ -13,6 +13,7 @@ mod garbage;
 mod namespaces;
 mod nodes;
 mod parity;
+mod previews;
 mod replicasets;
 mod services;
 mod stateful_sets;

@@ -11,6 +11,7 @@ pub(crate) mod namespace;
 pub(crate) mod node;
 pub(crate) mod pods;
 pub(crate) mod policies;
+pub(crate) mod previews;
 pub(crate) mod quota;
 pub(crate) mod silence;
 pub(crate) mod storage;
