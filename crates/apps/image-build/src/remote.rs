@@ -31,6 +31,7 @@ pub struct Remote {
     servers: Vec<String>,
     login: Option<Login>,
     client: streaming::Client,
+    credentials: Arc<Credentials>,
     /// The server that responded last.
     preferred: Cell<usize>,
 }
@@ -84,8 +85,9 @@ fn succeeded(response: Response<Bytes>) -> Result<Response<Bytes>> {
 
 impl Remote {
     pub fn new(access: &Access) -> Result<Remote> {
-        let credentials = Credentials::of(access)?;
+        let credentials = Arc::new(Credentials::of(access)?);
         Ok(Remote {
+            credentials: credentials.clone(),
             servers: access.servers.iter().map(|server| server.address.clone()).collect(),
             login: cli_support::kubeconfig::login(access),
             client: streaming::Client::new(move || Ok(credentials.trust()), None),
@@ -113,6 +115,7 @@ impl Remote {
         let exchange = async { streaming::collect(self.client.send(server, request).await?, RESPONSE_BYTES_MAX).await };
         tokio::select! {
             response = exchange => Ok(response?),
+            () = rest::stalled(server, &self.credentials), if self.servers.len() > 1 => Err(anyhow!("it does not respond")),
             () = watch(&sent, length) => Err(anyhow!("no progress for {SILENCE_MAX_S} s")),
         }
     }

@@ -14,6 +14,9 @@ use std::time::Duration;
 pub const JSON: &str = "application/json";
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// A request that takes longer has its server probed, unless no other server is left.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_MAX: Duration = Duration::from_secs(4);
 
 pub struct Rest {
     servers: Vec<String>,
@@ -39,6 +42,19 @@ pub fn document(response: &Response<Bytes>) -> Result<Value> {
         bail!("{}", message(response));
     }
     serde_json::from_slice(response.body()).context("the response is not JSON")
+}
+
+/// Returns when a server no longer responds to anything, as when it is paused. A slow request alone proves nothing.
+pub async fn stalled(server: &str, credentials: &Credentials) {
+    loop {
+        tokio::time::sleep(PROBE_EVERY).await;
+        let Ok(probe) = http::Request::get(format!("https://{server}/livez")).body(Bytes::new()) else { continue };
+        let call =
+            outbound::Call { trust: Some(credentials.trust()), timeout: 2 * PROBE_MAX, response_bytes_max: 1 << 16 };
+        if tokio::time::timeout(PROBE_MAX, call.send(probe)).await.is_err() {
+            return;
+        }
+    }
 }
 
 impl Rest {
@@ -78,7 +94,11 @@ impl Rest {
             }
             let trust = Some(self.credentials.trust());
             let call = outbound::Call { trust, timeout: self.timeout, response_bytes_max: RESPONSE_BYTES_MAX };
-            let response = match call.send(request.body(body.clone())?).await {
+            let sent = tokio::select! {
+                sent = call.send(request.body(body.clone())?) => sent.map_err(|error| error.to_string()),
+                () = stalled(&self.servers[at], &self.credentials), if at != (first + n_servers - 1) % n_servers => Err("it does not respond".into()),
+            };
+            let response = match sent {
                 Ok(response) => response,
                 Err(error) => {
                     failure.get_or_insert_with(|| format!("no master can be reached: {}: {error}", self.servers[at]));
