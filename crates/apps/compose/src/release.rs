@@ -32,7 +32,7 @@ const DRAIN_SECONDS: u32 = 2;
 /// The path that shows whether each of these services is healthy.
 pub type HealthPaths = BTreeMap<String, String>;
 
-pub struct Release {
+pub struct DeployTranslation {
     pub translation: Translation,
     /// What each workload waits for, by its name. The command waits, and not the pods, so that a failed database does not
     /// keep other services from moving to another node.
@@ -314,7 +314,7 @@ pub fn translate(
     health_paths: &HealthPaths,
     cluster: &Inventory,
     options: &Options,
-) -> Result<Release> {
+) -> Result<DeployTranslation> {
     mark_servers(model, routes, cluster);
     let (backends, mut dependencies) = (Backends::assign(routes, &model.namespace, cluster), BTreeMap::new());
     let additions = Additions { routes, backends: &backends, health_paths, cluster };
@@ -323,5 +323,5 @@ pub fn translate(
         dependencies.insert(service.parts.name.clone(), awaited);
         adjust(service, model, &additions);
     })?;
-    Ok(Release { translation, dependencies, backends })
+    Ok(DeployTranslation { translation, dependencies, backends })
 }

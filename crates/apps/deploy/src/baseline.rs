@@ -5,10 +5,10 @@
 
 use crate::hosts::Remembered;
 use crate::merge;
-use crate::object::{self, Live, REMOVED_KINDS, has_condition, is_job, is_workload, kind, name, version};
+use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_job, is_workload, kind, name, version};
 use crate::plan::is_imported;
-use crate::release::{Action, Contents, History};
-use crate::render::Wanted;
+use crate::release::{Action, History, ReleaseSpec};
+use crate::render::DesiredState;
 use crate::variables;
 use compose::release::{SERVICE, VERSION};
 use objects::views::{ContainerStatus, Object, Pod, Service, Workload};
@@ -27,8 +27,8 @@ const BLOCKED: [&str; 7] = [
 ];
 
 #[derive(Clone)]
-pub(crate) struct Baseline {
-    pub(crate) contents: Contents,
+pub(crate) struct RollbackTarget {
+    pub(crate) contents: ReleaseSpec,
     /// The recorded release that it is based on. `None` for objects that no release has.
     pub(crate) number: Option<u32>,
     /// The workloads that keep their newer versions.
@@ -49,7 +49,7 @@ fn may_have_run(status: ContainerStatus) -> bool {
 }
 
 /// A pod that is starting on its node counts, because it can run at any moment.
-fn has_run(workload: &Value, live: Live) -> bool {
+fn has_run(workload: &Value, live: LiveState) -> bool {
     live.pods(name(workload)).filter(|pod| pod.annotation(VERSION) == version(workload)).any(|pod| {
         let statuses = Pod::of(pod).status().container_statuses();
         !Pod::of(pod).spec().node_name().is_empty() && (statuses.is_empty() || statuses.iter().any(may_have_run))
@@ -64,7 +64,7 @@ pub(crate) fn works(workload: &Value) -> bool {
 }
 
 /// The Jobs that are running, and whose completion no service waits for.
-pub(crate) fn lasting_jobs(contents: &Contents, live: Live) -> BTreeSet<String> {
+pub(crate) fn lasting_jobs(contents: &ReleaseSpec, live: LiveState) -> BTreeSet<String> {
     let is_running = |job: &&Value| {
         !has_condition(job, "Complete") && !has_condition(job, "Failed") && !contents.is_awaited(name(job))
     };
@@ -73,7 +73,7 @@ pub(crate) fn lasting_jobs(contents: &Contents, live: Live) -> BTreeSet<String> 
 }
 
 /// The live workload that has replaced `old` and has run on its data.
-fn successor<'a>(old: &Value, contents: &Contents, live: Live<'a>) -> Option<&'a Value> {
+fn successor<'a>(old: &Value, contents: &ReleaseSpec, live: LiveState<'a>) -> Option<&'a Value> {
     let is_one_off = |workload: &Value| is_job(workload) && !contents.lasting_jobs.contains(name(workload));
     if !object::stops_first(old)
         || is_one_off(old)
@@ -93,7 +93,7 @@ fn successor<'a>(old: &Value, contents: &Contents, live: Live<'a>) -> Option<&'a
 }
 
 /// The old Services reach the new pods, whose name can differ.
-fn replace(contents: &mut Contents, old: &Value, new: &Value, live: Live) {
+fn replace(contents: &mut ReleaseSpec, old: &Value, new: &Value, live: LiveState) {
     contents.objects.retain(|object| !object::is_same(object, old));
     for service in contents.objects.iter_mut().filter(|object| kind(object) == "Service") {
         if Service::of(service).spec().selector().get(compose::NAME) == Some(name(old)) {
@@ -112,7 +112,7 @@ fn replace(contents: &mut Contents, old: &Value, new: &Value, live: Live) {
 }
 
 /// The next deploy must not return a held service to its old image or variables.
-fn keep_settings(contents: &mut Contents, held: &Value, newer: &Contents) {
+fn keep_settings(contents: &mut ReleaseSpec, held: &Value, newer: &ReleaseSpec) {
     let is_own = |service: &String| compose::label(service) == name(held);
     contents.images.extend(newer.images.clone().into_iter().filter(|(service, _)| is_own(service)));
     contents.variables.services.remove(name(held));
@@ -127,10 +127,15 @@ fn keep_settings(contents: &mut Contents, held: &Value, newer: &Contents) {
     contents.variables.shared.extend(interpolated);
 }
 
-impl Baseline {
+impl RollbackTarget {
     /// `contents`, with the stateful services that have moved on since, to the release `newer`.
-    pub(crate) fn of(number: Option<u32>, contents: &Contents, newer: &Contents, live: Live) -> Baseline {
-        let mut baseline = Baseline { contents: contents.clone(), number, held: Vec::new() };
+    pub(crate) fn of(
+        number: Option<u32>,
+        contents: &ReleaseSpec,
+        newer: &ReleaseSpec,
+        live: LiveState,
+    ) -> RollbackTarget {
+        let mut baseline = RollbackTarget { contents: contents.clone(), number, held: Vec::new() };
         for old in contents.workloads() {
             if let Some(new) =
                 successor(old, contents, live).filter(|new| !baseline.held.iter().any(|held| held == name(new)))
@@ -154,7 +159,7 @@ impl Baseline {
     }
 
     /// For a project without a release that has succeeded. A first deploy that has not worked is nothing to return to.
-    fn adopted(history: &History, wanted: &Wanted, live: Live) -> Option<Baseline> {
+    fn adopted(history: &History, wanted: &DesiredState, live: LiveState) -> Option<RollbackTarget> {
         let is_taken = |object: &Value| {
             let has_name = |other: &Value| {
                 object::is_same(other, object)
@@ -175,25 +180,25 @@ impl Baseline {
         }
         let earlier = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
         let hosts = present.iter().filter_map(|object| Remembered::of(object)).collect();
-        let mut contents = Contents { objects: present.into_iter().map(merge::applied).collect(), hosts, ..earlier };
+        let mut contents = ReleaseSpec { objects: present.into_iter().map(merge::applied).collect(), hosts, ..earlier };
         for object in &mut contents.objects {
             Object::edit(object).metadata().annotations().insert(object::PROJECT, live.project);
         }
         contents.dependencies.clone_from(&wanted.contents.dependencies);
         contents.lasting_jobs = lasting_jobs(&contents, live);
-        Some(Baseline { contents, number: None, held: Vec::new() })
+        Some(RollbackTarget { contents, number: None, held: Vec::new() })
     }
 
     /// Before a release. `None` if a failure leaves the release as it is.
-    pub(crate) fn before(history: &History, wanted: &Wanted, live: Live) -> Option<Baseline> {
+    pub(crate) fn before(history: &History, wanted: &DesiredState, live: LiveState) -> Option<RollbackTarget> {
         match history.succeeded().next() {
-            Some(last) => Some(Baseline::of(
+            Some(last) => Some(RollbackTarget::of(
                 Some(last.number),
                 &last.contents,
                 &history.intended().unwrap_or(last).contents,
                 live,
             )),
-            None => Baseline::adopted(history, wanted, live),
+            None => RollbackTarget::adopted(history, wanted, live),
         }
     }
 
@@ -208,13 +213,13 @@ impl Baseline {
 }
 
 /// The Jobs of `contents` that a rollback starts: those that were running in `before`, or that a failed release has replaced.
-pub(crate) fn restorable_jobs(contents: &Contents, before: Live) -> BTreeSet<String> {
+pub(crate) fn restorable_jobs(contents: &ReleaseSpec, before: LiveState) -> BTreeSet<String> {
     let was_running = |name: &&String| before.workload(name).is_some_and(|present| !has_condition(present, "Complete"));
     contents.lasting_jobs.iter().filter(was_running).cloned().collect()
 }
 
 /// The one-off services of other releases that have run, and whose effects a return to `contents` does not undo.
-pub(crate) fn migrations(contents: &Contents, live: Live) -> Vec<String> {
+pub(crate) fn migrations(contents: &ReleaseSpec, live: LiveState) -> Vec<String> {
     let is_other = |job: &&Value| contents.workload(name(job)).is_none_or(|own| version(own) != version(job));
     let describe = |job: &Value| {
         let is_complete = has_condition(job, "Complete");

@@ -1,6 +1,6 @@
 //! Asks the cluster whether a plan can work, before its first write.
 
-use crate::object::{self, CLAIM, Live, is_workload, kind, name, subject};
+use crate::object::{self, CLAIM, LiveState, is_workload, kind, name, subject};
 use crate::plan::{Plan, Write};
 use crate::project::Project;
 use anyhow::{Result, anyhow};
@@ -33,13 +33,13 @@ pub(crate) struct Trial<'a> {
 
 struct Checker<'a> {
     project: &'a Project,
-    live: Live<'a>,
+    live: LiveState<'a>,
     plan: &'a Plan,
     findings: Findings,
 }
 
 /// Before the first deploy, `--dry-run` has no namespace, and another stands in for it.
-fn namespace<'a>(live: Live<'a>) -> &'a str {
+fn namespace<'a>(live: LiveState<'a>) -> &'a str {
     if live.cluster.get("Namespace", "", live.namespace).is_some() { live.namespace } else { "default" }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn pod_of(workload: &Value) -> Value {
     pod
 }
 
-pub(crate) async fn try_pod(project: &Project, live: Live<'_>, trial: Trial<'_>) -> Result<TryPodResponse> {
+pub(crate) async fn try_pod(project: &Project, live: LiveState<'_>, trial: Trial<'_>) -> Result<TryPodResponse> {
     let (pod, node) = (trial.pod.to_string().into(), trial.node.into());
     let request = TryPodRequest { namespace: namespace(live).into(), pod, node, skip_image: trial.skips_image };
     let client = project.cluster.grpc();
@@ -206,7 +206,7 @@ impl Checker<'_> {
 
     /// A tag can name an image whose layers are lost, as after a restore.
     async fn layers(&mut self, workloads: &[&Write], unpushed: &BTreeSet<oci::Image>) -> Result<()> {
-        let contents = crate::release::Contents {
+        let contents = crate::release::ReleaseSpec {
             objects: workloads.iter().map(|write| write.object.clone()).collect(),
             ..Default::default()
         };
@@ -238,7 +238,7 @@ fn for_prediction(mut workload: Value) -> Value {
 /// `unpushed` are the images that this run is about to push.
 pub(crate) async fn plan(
     project: &Project,
-    live: Live<'_>,
+    live: LiveState<'_>,
     plan: &Plan,
     unpushed: &BTreeSet<oci::Image>,
 ) -> Result<Findings> {

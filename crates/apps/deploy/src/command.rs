@@ -3,14 +3,14 @@
 use crate::args::Args;
 use crate::check::Findings;
 use crate::images::Images;
-use crate::object::{self, Live, subject};
+use crate::object::{self, LiveState, subject};
 use crate::origin::Origin;
 use crate::plan::{Mode, Plan};
 use crate::project::{self, Cluster, Project};
-use crate::release::{Action, Contents, History};
-use crate::render::{self, Input, Rendered};
+use crate::release::{Action, History, ReleaseSpec};
+use crate::render::{self, Input, RenderOutput};
 use crate::stock::Resolver;
-use crate::transaction::{self, Change, Transaction};
+use crate::transaction::{self, PlannedRelease, Transaction};
 use crate::variables::{Assignment, Variables};
 use crate::{guards, hosts, nodes, warn};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -41,14 +41,14 @@ pub(crate) struct Known<'a> {
 }
 
 impl Request {
-    fn variables(&self, earlier: &Contents) -> Variables {
+    fn variables(&self, earlier: &ReleaseSpec) -> Variables {
         let mut variables = earlier.variables.clone();
         self.assignments.iter().for_each(|assignment| variables.set(assignment));
         variables
     }
 
     /// Pure, apart from reading the mounted files.
-    pub(crate) fn render(&self, known: &Known, history: &History, live: Live) -> Result<Rendered> {
+    pub(crate) fn render(&self, known: &Known, history: &History, live: LiveState) -> Result<RenderOutput> {
         let earlier = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
         // The services that are not deployed affect the others, through their networks, aliases and volumes.
         let mut images = known.services.clone();
@@ -78,13 +78,13 @@ impl Request {
     /// Why the plan needs a flag, or cannot do what was asked. Pure.
     pub(crate) fn obstacles(
         &self,
-        change: &Change,
+        change: &PlannedRelease,
         history: &History,
-        live: Live,
+        live: LiveState,
         allowed: crate::args::Allowed,
     ) -> Vec<String> {
         let (plan, wanted, file) = (&change.plan, &change.wanted, self.model.file_names());
-        let source = guards::Source {
+        let source = guards::Provenance {
             origin: &self.origin,
             file: &file,
             hosts: &self.hosts,
@@ -111,11 +111,17 @@ impl Request {
     }
 
     /// Pure.
-    pub(crate) fn change(&self, rendered: &Rendered, history: &History, live: Live, ca: hosts::Ca) -> Change {
+    pub(crate) fn change(
+        &self,
+        rendered: &RenderOutput,
+        history: &History,
+        live: LiveState,
+        ca: hosts::Ca,
+    ) -> PlannedRelease {
         let lasting_jobs =
             history.succeeded().next().map(|last| last.contents.lasting_jobs.clone()).unwrap_or_default();
         let plan = Plan::of(&rendered.wanted, live, Mode::Deploy { lasting_jobs: &lasting_jobs }, ca);
-        Change {
+        PlannedRelease {
             action: Action::Deploy,
             origin: Some(self.origin.clone()),
             wanted: rendered.wanted.clone(),
@@ -211,7 +217,7 @@ fn read_request(
     })
 }
 
-fn print_notes(rendered: &Rendered, plan: &Plan, hide: impl Fn(&str) -> String) {
+fn print_notes(rendered: &RenderOutput, plan: &Plan, hide: impl Fn(&str) -> String) {
     let changes_routes =
         |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
     if plan.writes().filter(changes_routes).any(|write| object::kind(&write.object) == "Ingress") {
@@ -232,7 +238,7 @@ async fn prepare(
     request: &Request,
     images: &mut Images<'_>,
     transaction: &Transaction<'_>,
-) -> Result<Change> {
+) -> Result<PlannedRelease> {
     let (live, history) = (transaction.live(), &transaction.history);
     let draft = request.render(&Known { services: &images.built, directories: &images.directories }, history, live)?;
     let earlier = history.intended().map(|release| release.contents.images.clone()).unwrap_or_default();
@@ -257,7 +263,8 @@ async fn prepare(
         );
         images.add_directory(written, path).await?;
     };
-    let change = Change { pushed: images.names(), ..request.change(&rendered, history, live, transaction.snapshot.ca) };
+    let change =
+        PlannedRelease { pushed: images.names(), ..request.change(&rendered, history, live, transaction.snapshot.ca) };
     print_notes(&rendered, &change.plan, transaction.hider(&change.wanted.contents));
     let findings = Findings {
         failures: resolution.failures,
@@ -267,7 +274,7 @@ async fn prepare(
     Ok(change)
 }
 
-fn print_plan(change: &Change, transaction: &Transaction) {
+fn print_plan(change: &PlannedRelease, transaction: &Transaction) {
     let (hide, mut lines) = (transaction.hider(&change.wanted.contents), change.plan.lines());
     if !transaction.snapshot.has_namespace(transaction.project) {
         lines.insert(0, format!("Create Namespace {}", transaction.project.namespace));
@@ -367,7 +374,7 @@ pub(crate) async fn deploy(args: &Args) -> Result<()> {
     }
     let first = Transaction::read(&project, args.rollout, String::new()).await.context("nothing was changed")?;
     // An error can quote a field of the files, with a variable's value in it.
-    let mut given = Contents::default();
+    let mut given = ReleaseSpec::default();
     args.assignments().iter().flatten().for_each(|assignment| given.variables.set(assignment));
     let hide = first.hider(&given);
     release(args, source, &names, &first).await.map_err(|error| anyhow!(hide(&format!("{error:#}"))))

@@ -2,11 +2,11 @@
 
 use crate::args::Allowed;
 use crate::hosts;
-use crate::object::{self, FILE, Live, is_workload, kind, name, subject};
+use crate::object::{self, FILE, LiveState, is_workload, kind, name, subject};
 use crate::origin::{Origin, Relation};
 use crate::plan::Plan;
-use crate::release::{Contents, History};
-use crate::render::Wanted;
+use crate::release::{History, ReleaseSpec};
+use crate::render::DesiredState;
 use compose::images::is_scratch;
 use inventory::pods;
 use objects::compose::{DECLARED_VOLUMES, UNKEPT_VOLUME};
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The paths of a pod's `VOLUME` that are in no claim, and are lost with the pod.
-pub(crate) fn unkept_paths(pod: &Value, contents: &Contents, live: Live) -> BTreeSet<PathBuf> {
+pub(crate) fn unkept_paths(pod: &Value, contents: &ReleaseSpec, live: LiveState) -> BTreeSet<PathBuf> {
     let (spec, workload) = (Pod::of(pod).spec(), pod.label(compose::NAME).unwrap_or_default());
     if pod.annotation(DECLARED_VOLUMES).is_none() || pods::has_finished(pod) || object::is_deleted(pod) {
         return BTreeSet::new();
@@ -38,7 +38,7 @@ pub(crate) fn unkept_paths(pod: &Value, contents: &Contents, live: Live) -> BTre
 }
 
 /// Why replacing the pods of a workload would erase data.
-pub(crate) fn lost_data(workload: &str, contents: &Contents, live: Live) -> Option<String> {
+pub(crate) fn lost_data(workload: &str, contents: &ReleaseSpec, live: LiveState) -> Option<String> {
     let paths = BTreeSet::from_iter(live.pods(workload).flat_map(|pod| unkept_paths(pod, contents, live)));
     let path = cli_support::text::quote(&paths.first()?.to_string_lossy());
     Some(format!(
@@ -48,7 +48,7 @@ pub(crate) fn lost_data(workload: &str, contents: &Contents, live: Live) -> Opti
 }
 
 /// Only a deploy inspects images. Until the first one, the `VOLUME` of a project from Balsa 0.5 is unknown.
-pub(crate) fn uninspected(history: &History, live: Live) -> Option<String> {
+pub(crate) fn uninspected(history: &History, live: LiveState) -> Option<String> {
     if !history.0.is_empty() {
         return None;
     }
@@ -61,7 +61,7 @@ pub(crate) fn uninspected(history: &History, live: Live) -> Option<String> {
 }
 
 /// The replicas of a stock image get no claim for its `VOLUME`, although a single one had it.
-fn unmounted_data(workload: &str, contents: &Contents, live: Live) -> Option<String> {
+fn unmounted_data(workload: &str, contents: &ReleaseSpec, live: LiveState) -> Option<String> {
     let (old, new) = (pods::spec(live.workload(workload)?)?, pods::spec(contents.workload(workload)?)?);
     let is_claim =
         |name: &str| old.volumes().iter().any(|one| one.name() == name && one.persistent_volume_claim().is_set());
@@ -81,7 +81,7 @@ fn unmounted_data(workload: &str, contents: &Contents, live: Live) -> Option<Str
 }
 
 /// A release of some services would record the others as they are, although an unfinished release has changed them.
-pub(crate) fn unfinished(wanted: &Wanted, history: &History, live: Live) -> Option<String> {
+pub(crate) fn unfinished(wanted: &DesiredState, history: &History, live: LiveState) -> Option<String> {
     let (open, last) = (history.intended().filter(|release| release.is_unfinished())?, history.succeeded().next()?);
     let has_changed =
         |one: &&Value| last.contents.workload(name(one)).map(object::version) != Some(object::version(one));
@@ -94,7 +94,7 @@ pub(crate) fn unfinished(wanted: &Wanted, history: &History, live: Live) -> Opti
 }
 
 /// For the services that stay in the project. Removing a service also removes its containers in Docker.
-pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -> Vec<String> {
+pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed: Allowed) -> Vec<String> {
     if allowed.erase_data {
         return Vec::new();
     }
@@ -111,7 +111,7 @@ pub(crate) fn data(plan: &Plan, wanted: &Wanted, live: Live, allowed: Allowed) -
 }
 
 /// An Ingress must not lead to a service that is not deployed in this run and lacks its backend.
-pub(crate) fn backends(plan: &Plan, wanted: &Wanted) -> Vec<String> {
+pub(crate) fn backends(plan: &Plan, wanted: &DesiredState) -> Vec<String> {
     let mut obstacles = Vec::new();
     for write in plan.writes().filter(|write| kind(&write.object) == "Ingress") {
         let changes_route = write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
@@ -125,7 +125,7 @@ pub(crate) fn backends(plan: &Plan, wanted: &Wanted) -> Vec<String> {
 }
 
 /// The place and the files from which a deploy comes.
-pub(crate) struct Source<'a> {
+pub(crate) struct Provenance<'a> {
     pub(crate) origin: &'a Origin,
     pub(crate) file: &'a str,
     pub(crate) hosts: &'a hosts::Changes,
@@ -147,10 +147,10 @@ pub(crate) fn foreign(history: &History, origin: &Origin) -> Option<String> {
 /// Whether the files can be those of another project with the same name.
 pub(crate) fn other_project(
     plan: &Plan,
-    wanted: &Wanted,
-    source: &Source,
+    wanted: &DesiredState,
+    source: &Provenance,
     history: &History,
-    live: Live,
+    live: LiveState,
     allowed: Allowed,
 ) -> Option<String> {
     let present = Vec::from_iter(live.own(&compose::WORKLOADS));
@@ -208,7 +208,7 @@ pub(crate) fn other_project(
 }
 
 /// A clone without the `.env` file would give a database an empty password.
-pub(crate) fn lost_variables(source: &Source, history: &History) -> Option<String> {
+pub(crate) fn lost_variables(source: &Provenance, history: &History) -> Option<String> {
     let earlier = history.succeeded().next()?;
     let lost = Vec::from_iter(source.unset_variables.intersection(&earlier.contents.interpolated).map(String::as_str));
     Some(format!(

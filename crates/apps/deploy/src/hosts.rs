@@ -1,7 +1,7 @@
 //! The hosts of a project, the Ingress of each, and the state of its certificate. Pure.
 
 use crate::merge::is_own_annotation;
-use crate::object::{self, Live, PROJECT};
+use crate::object::{self, LiveState, PROJECT};
 use crate::release::{Action, History};
 use anyhow::{Context, Result, ensure};
 use compose::backends::{Backends, workload_name};
@@ -71,7 +71,7 @@ impl Remembered {
 }
 
 /// The hosts that are served, and those of a release that has not created them yet or has taken the project down.
-pub(crate) fn remembered(live: Live, history: &History) -> Vec<Remembered> {
+pub(crate) fn remembered(live: LiveState, history: &History) -> Vec<Remembered> {
     let mut all =
         BTreeMap::from_iter(live.own(&["Ingress"]).filter_map(Remembered::of).map(|host| (host.name.clone(), host)));
     let intended = history.intended().filter(|release| release.is_unfinished() || release.action == Action::Down);
@@ -108,7 +108,7 @@ pub(crate) fn select(known: &[Remembered], changes: &Changes) -> Result<Vec<Host
 }
 
 /// Without TLS, which depends on the cluster.
-pub(crate) fn ingress(host: &Host, routes: &[Route], backends: &Backends, live: Live) -> Value {
+pub(crate) fn ingress(host: &Host, routes: &[Route], backends: &Backends, live: LiveState) -> Value {
     let path = |route: &Route| {
         let (service, port) = backends.of(route);
         json!({"path": route.path, "pathType": "Prefix", "backend": {"service": {"name": service, "port": {"name": port}}}})
@@ -189,7 +189,7 @@ mod tests {
     fn a_new_host_of_a_service_has_the_restrictions_of_the_old_one() {
         let made = |service: &str| {
             let route = Route { host: "b.test".into(), path: "/".into(), service: service.into(), port: 80 };
-            let live = Live { project: "p", namespace: "n", cluster: &Inventory::default() };
+            let live = LiveState { project: "p", namespace: "n", cluster: &Inventory::default() };
             inherited(
                 &ingress(&"b.test".parse().unwrap(), &[route], &Backends::default(), live),
                 &[known("a.test", "web")],

@@ -18,13 +18,13 @@ pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
 
 /// A project, and what is known of its cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct Live<'a> {
+pub(crate) struct LiveState<'a> {
     pub(crate) project: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) cluster: &'a Inventory,
 }
 
-impl<'a> Live<'a> {
+impl<'a> LiveState<'a> {
     pub(crate) fn get(self, kind: &str, name: &str) -> Option<&'a Value> {
         self.cluster.get(kind, self.namespace, name)
     }

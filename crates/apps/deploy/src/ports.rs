@@ -2,8 +2,8 @@
 //!
 //! A user who cannot list the objects of other namespaces learns of a conflict only from the rollout.
 
-use crate::object::{self, Live, is_entrance, kind, name, subject};
-use crate::render::Wanted;
+use crate::object::{self, LiveState, is_entrance, kind, name, subject};
+use crate::render::DesiredState;
 use objects::Value;
 use objects::network::RESERVED_PORTS;
 use objects::views::{Ingress, Object, Service};
@@ -51,7 +51,7 @@ fn host_conflict(ingress: &Value, others: &[&Value]) -> Option<String> {
     ))
 }
 
-pub(crate) fn conflicts(wanted: &Wanted, live: Live, pool: Pool) -> Vec<String> {
+pub(crate) fn conflicts(wanted: &DesiredState, live: LiveState, pool: Pool) -> Vec<String> {
     let own = &wanted.contents.objects;
     let is_other = |object: &&Value| {
         Object::of(object).namespace() != live.namespace || !(live.is_own(object) || crate::plan::is_imported(object))

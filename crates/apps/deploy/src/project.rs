@@ -1,7 +1,7 @@
 //! Finds a project on this host and in its cluster, and reads its objects.
 
 use crate::hosts::Ca;
-use crate::object::{CLAIM, Live, PROJECT, REMOVED_KINDS};
+use crate::object::{CLAIM, LiveState, PROJECT, REMOVED_KINDS};
 use crate::ports::Pool;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
@@ -140,8 +140,8 @@ impl Cluster {
 }
 
 impl Project {
-    pub(crate) fn live<'a>(&'a self, cluster: &'a Inventory) -> Live<'a> {
-        Live { project: &self.name, namespace: &self.namespace, cluster }
+    pub(crate) fn live<'a>(&'a self, cluster: &'a Inventory) -> LiveState<'a> {
+        LiveState { project: &self.name, namespace: &self.namespace, cluster }
     }
 
     pub(crate) async fn read(&self, kinds: &[&str]) -> Result<Inventory> {

@@ -1,6 +1,6 @@
 //! Predicts whether the objects that a plan creates fit into the quotas. The masters predict that for its pods. Pure.
 
-use crate::object::{Live, kind, name};
+use crate::object::{LiveState, kind, name};
 use crate::plan::{Plan, Step};
 use objects::kinds::quota::{amounts_of, text, usage};
 use objects::needs::{self, Resources};
@@ -32,7 +32,7 @@ fn peak(plan: &Plan, record: &Value) -> Resources {
 }
 
 /// `record` is the Secret of the release.
-pub(crate) fn excesses(plan: &Plan, record: &Value, live: Live) -> Vec<String> {
+pub(crate) fn excesses(plan: &Plan, record: &Value, live: LiveState) -> Vec<String> {
     let (needed, mut lines) = (peak(plan, record), Vec::new());
     for quota in live.cluster.all("ResourceQuota", live.namespace) {
         let view = ResourceQuota::of(quota);

@@ -1,7 +1,7 @@
 //! The record of a release, which is a Secret in the project's namespace, and the history of a project. Pure.
 
 use crate::hosts::Remembered;
-use crate::object::{self, Live, PROJECT};
+use crate::object::{self, LiveState, PROJECT};
 use crate::origin::{Origin, Relation};
 use crate::variables::Variables;
 use anyhow::{Context, Result, ensure};
@@ -25,7 +25,7 @@ const JSON_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum State {
+pub(crate) enum ReleaseState {
     /// Its command is running, or was killed.
     Pending,
     Interrupted,
@@ -51,7 +51,7 @@ pub(crate) enum Action {
 /// What a project consists of.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Contents {
+pub(crate) struct ReleaseSpec {
     /// Without the Secrets, which are named after their data and stay while a release needs them.
     pub(crate) objects: Vec<Value>,
     /// By the name of a workload.
@@ -72,12 +72,12 @@ pub(crate) struct Contents {
 pub(crate) struct Release {
     pub(crate) number: u32,
     pub(crate) action: Action,
-    pub(crate) state: State,
+    pub(crate) state: ReleaseState,
     pub(crate) time: String,
     pub(crate) user: String,
     /// Of the files. `None` for a project from before releases.
     pub(crate) origin: Option<Origin>,
-    pub(crate) contents: Contents,
+    pub(crate) contents: ReleaseSpec,
 }
 
 /// In the order of their numbers.
@@ -98,7 +98,7 @@ pub(crate) fn is_record(secret: &Value) -> bool {
     Secret::of(secret).type_().starts_with(TYPE_PREFIX)
 }
 
-impl Contents {
+impl ReleaseSpec {
     pub(crate) fn workloads(&self) -> impl Iterator<Item = &Value> {
         self.objects.iter().filter(|object| object::is_workload(object))
     }
@@ -131,7 +131,7 @@ impl Contents {
 
 impl Release {
     pub(crate) fn is_unfinished(&self) -> bool {
-        matches!(self.state, State::Pending | State::Interrupted | State::Failed)
+        matches!(self.state, ReleaseState::Pending | ReleaseState::Interrupted | ReleaseState::Failed)
     }
 
     pub(crate) fn secret(&self, project: &str, namespace: &str) -> Result<Value> {
@@ -160,7 +160,7 @@ impl Release {
 
 impl History {
     /// Fails if a record is unreadable, because the variables and the previous release would then be unknown.
-    pub(crate) fn of(live: Live) -> Result<History> {
+    pub(crate) fn of(live: LiveState) -> Result<History> {
         let read = |secret: &Value| {
             let name = object::name(secret);
             Release::read(secret).with_context(|| {
@@ -183,7 +183,7 @@ impl History {
 
     /// The newest first.
     pub(crate) fn succeeded(&self) -> impl Iterator<Item = &Release> {
-        self.0.iter().rev().filter(|release| release.state == State::Succeeded)
+        self.0.iter().rev().filter(|release| release.state == ReleaseState::Succeeded)
     }
 
     /// The release that the user asked for last, unless it was rolled back. The next one inherits its variables and hosts.
@@ -191,16 +191,20 @@ impl History {
         let mut is_superseded = false;
         self.0.iter().rev().find(|release| {
             // A rollback also undoes the unfinished releases before it.
-            is_superseded |= release.state == State::RolledBack;
-            release.state == State::Succeeded || (release.is_unfinished() && !is_superseded)
+            is_superseded |= release.state == ReleaseState::RolledBack;
+            release.state == ReleaseState::Succeeded || (release.is_unfinished() && !is_superseded)
         })
     }
 
     /// The closest relation of `origin` to a recorded one, and that origin. `None` if none is recorded.
     pub(crate) fn relation(&self, origin: &Origin) -> Option<(Relation, &Origin)> {
         // A release that was rolled back has left nothing.
-        let recorded =
-            self.0.iter().rev().filter(|one| one.state != State::RolledBack).filter_map(|one| one.origin.as_ref());
+        let recorded = self
+            .0
+            .iter()
+            .rev()
+            .filter(|one| one.state != ReleaseState::RolledBack)
+            .filter_map(|one| one.origin.as_ref());
         let related = Vec::from_iter(recorded.map(|other| (origin.relation(other), other)));
         let newest_proof = related.iter().find(|(relation, _)| *relation != Relation::Unknown);
         newest_proof.or(related.first()).copied()
@@ -211,8 +215,8 @@ impl History {
 mod tests {
     use super::*;
 
-    fn release(number: u32, state: State) -> Release {
-        let (time, user, contents) = (String::new(), String::new(), Contents::default());
+    fn release(number: u32, state: ReleaseState) -> Release {
+        let (time, user, contents) = (String::new(), String::new(), ReleaseSpec::default());
         Release { number, action: Action::Deploy, state, time, user, origin: None, contents }
     }
 
@@ -220,11 +224,11 @@ mod tests {
     fn a_project_reads_only_its_own_records() {
         let records = [("a_b", 10), ("a_b", 9), ("a-b", 11)];
         let mut cluster = inventory::Inventory::from_iter(
-            records.map(|(project, n)| release(n, State::Succeeded).secret(project, "n").unwrap()),
+            records.map(|(project, n)| release(n, ReleaseState::Succeeded).secret(project, "n").unwrap()),
         );
-        let read = |cluster: &inventory::Inventory| History::of(Live { project: "a_b", namespace: "n", cluster });
+        let read = |cluster: &inventory::Inventory| History::of(LiveState { project: "a_b", namespace: "n", cluster });
         assert_eq!(Vec::from_iter(read(&cluster).unwrap().0.iter().map(|one| one.number)), [9, 10]);
-        let mut newer = release(12, State::Succeeded).secret("a_b", "n").unwrap();
+        let mut newer = release(12, ReleaseState::Succeeded).secret("a_b", "n").unwrap();
         newer["type"] = "balsa.dev/release.v2".into();
         cluster.add(newer);
         assert!(format!("{:#}", read(&cluster).err().unwrap()).contains("a newer version"));
@@ -232,11 +236,11 @@ mod tests {
 
     #[test]
     fn an_interrupted_release_is_intended_until_a_rollback() {
-        let intended = |states: &[State]| {
+        let intended = |states: &[ReleaseState]| {
             History((1..).zip(states).map(|(n, state)| release(n, *state)).collect()).intended().map(|one| one.number)
         };
-        assert_eq!(intended(&[State::Succeeded, State::Interrupted]), Some(2));
-        assert_eq!(intended(&[State::Succeeded, State::Interrupted, State::RolledBack]), Some(1));
-        assert_eq!(intended(&[State::Succeeded, State::RolledBack, State::Failed]), Some(3));
+        assert_eq!(intended(&[ReleaseState::Succeeded, ReleaseState::Interrupted]), Some(2));
+        assert_eq!(intended(&[ReleaseState::Succeeded, ReleaseState::Interrupted, ReleaseState::RolledBack]), Some(1));
+        assert_eq!(intended(&[ReleaseState::Succeeded, ReleaseState::RolledBack, ReleaseState::Failed]), Some(3));
     }
 }

@@ -2,12 +2,12 @@
 
 use crate::hosts::{self, Remembered};
 use crate::merge;
-use crate::object::{self, CLAIM, FILE, Live, PROJECT, REMOVED_KINDS};
-use crate::release::Contents;
+use crate::object::{self, CLAIM, FILE, LiveState, PROJECT, REMOVED_KINDS};
+use crate::release::ReleaseSpec;
 use crate::variables::Variables;
 use anyhow::{Result, ensure};
 use compose::images::Resolved;
-use compose::release::{HealthPaths, Release};
+use compose::release::{DeployTranslation, HealthPaths};
 use compose::routes::{Host, Route};
 use compose::{Model, Options, label};
 use inventory::entry::{Category, Entry};
@@ -38,8 +38,8 @@ pub(crate) struct Input<'a> {
 
 /// A release, with what is needed only to create it.
 #[derive(Clone, Default)]
-pub(crate) struct Wanted {
-    pub(crate) contents: Contents,
+pub(crate) struct DesiredState {
+    pub(crate) contents: ReleaseSpec,
     pub(crate) secrets: Vec<Value>,
     /// The workloads that stay as they are, with their other objects.
     pub(crate) untouched: BTreeSet<String>,
@@ -50,8 +50,8 @@ pub(crate) struct Wanted {
 }
 
 #[derive(Default)]
-pub(crate) struct Rendered {
-    pub(crate) wanted: Wanted,
+pub(crate) struct RenderOutput {
+    pub(crate) wanted: DesiredState,
     /// The read-only directories that need an image, as the file writes them and on this host.
     pub(crate) large_directories: BTreeMap<String, PathBuf>,
     /// What the hosts have changed in the project.
@@ -61,8 +61,8 @@ pub(crate) struct Rendered {
     pub(crate) warnings: Vec<String>,
 }
 
-struct Translated {
-    release: Release,
+struct Draft {
+    release: DeployTranslation,
     routes: Vec<Route>,
     route_notes: Vec<String>,
     health_paths: HealthPaths,
@@ -94,7 +94,7 @@ fn health_paths(input: &Input, routes: &[Route]) -> Result<HealthPaths> {
 }
 
 /// The services in `plain` get nothing from their images.
-fn translate(input: &Input, hosts: &[Host], plain: &BTreeSet<&String>, live: Live) -> Result<Translated> {
+fn translate(input: &Input, hosts: &[Host], plain: &BTreeSet<&String>, live: LiveState) -> Result<Draft> {
     let (mut model, mut route_notes) = (input.model.clone(), Vec::new());
     for (service, image) in input.images.iter().filter(|(service, _)| !plain.contains(service)) {
         model.use_image(service, image);
@@ -103,12 +103,12 @@ fn translate(input: &Input, hosts: &[Host], plain: &BTreeSet<&String>, live: Liv
     let routes = model.route(hosts, input.options, &mut route_notes)?;
     let health_paths = health_paths(input, &routes)?;
     let release = compose::release::translate(&mut model, &routes, &health_paths, live.cluster, input.options)?;
-    Ok(Translated { release, routes, route_notes, health_paths })
+    Ok(Draft { release, routes, route_notes, health_paths })
 }
 
 /// The stock services that Balsa 0.5 deployed, and that would change only because their images are now inspected. Their pods
 /// stay, because a database must not restart for that, and its `VOLUME` can have data.
-fn unchanged_from_before<'a>(input: &'a Input, hosts: &[Host], live: Live) -> BTreeSet<&'a String> {
+fn unchanged_from_before<'a>(input: &'a Input, hosts: &[Host], live: LiveState) -> BTreeSet<&'a String> {
     let runs_it = |(service, image): &(&String, &Resolved)| {
         let ids = [image.name.rsplit('@').next().unwrap_or_default(), &image.id];
         let is_that_image = |id: &str| ids.iter().any(|own| !own.is_empty() && id.ends_with(own));
@@ -134,7 +134,7 @@ fn unchanged_from_before<'a>(input: &'a Input, hosts: &[Host], live: Live) -> BT
     candidates
 }
 
-fn untouched(input: &Input, live: Live) -> BTreeSet<String> {
+fn untouched(input: &Input, live: LiveState) -> BTreeSet<String> {
     let mut names = BTreeSet::from_iter(input.model.services().map(|(name, _)| label(name)));
     if input.is_partial {
         names.extend(live.own(&REMOVED_KINDS).filter_map(object::owner));
@@ -152,9 +152,9 @@ fn is_only_read(claim: &str, objects: &[Value]) -> bool {
     })
 }
 
-impl Rendered {
+impl RenderOutput {
     /// Sorts the objects of the deployed services into the release.
-    fn add_entries(&mut self, entries: Vec<Entry>, input: &Input, live: Live) -> Result<()> {
+    fn add_entries(&mut self, entries: Vec<Entry>, input: &Input, live: LiveState) -> Result<()> {
         let (mut errors, untouched) = (Vec::new(), &self.wanted.untouched);
         for entry in entries {
             let subject = entry.subject();
@@ -184,7 +184,7 @@ impl Rendered {
         Ok(())
     }
 
-    fn add_directories(&mut self, volumes: Vec<Volume>, live: Live) {
+    fn add_directories(&mut self, volumes: Vec<Volume>, live: LiveState) {
         let objects = &self.wanted.contents.objects;
         for volume in volumes {
             let (Location::Directory { written, path, is_copied }, claim) = (&volume.location, &volume.claim) else {
@@ -210,8 +210,8 @@ impl Rendered {
     }
 
     /// The release has the other services as they are now.
-    fn add_untouched(&mut self, hosts: &[&Host], live: Live) {
-        let Wanted { contents, untouched, .. } = &mut self.wanted;
+    fn add_untouched(&mut self, hosts: &[&Host], live: LiveState) {
+        let DesiredState { contents, untouched, .. } = &mut self.wanted;
         for present in live.own(&REMOVED_KINDS) {
             let is_kept = match object::owner(present) {
                 Some(owner) => untouched.contains(&owner),
@@ -238,8 +238,8 @@ impl Rendered {
     }
 }
 
-pub(crate) fn render(input: &Input, live: Live) -> Result<Rendered> {
-    let mut rendered = Rendered::default();
+pub(crate) fn render(input: &Input, live: LiveState) -> Result<RenderOutput> {
+    let mut rendered = RenderOutput::default();
     rendered.wanted.untouched = untouched(input, live);
     // The service of such a host can be in a profile that is not enabled.
     let is_left_alone = |host: &&Host| {
@@ -252,7 +252,7 @@ pub(crate) fn render(input: &Input, live: Live) -> Result<Rendered> {
     let (kept_hosts, routed): (Vec<&Host>, Vec<&Host>) = input.hosts.iter().partition(is_left_alone);
     let routed = Vec::from_iter(routed.into_iter().cloned());
     let translated = translate(input, &routed, &unchanged_from_before(input, &routed, live), live)?;
-    let Translated { release: Release { translation, dependencies, backends }, routes, route_notes, health_paths } =
+    let Draft { release: DeployTranslation { translation, dependencies, backends }, routes, route_notes, health_paths } =
         translated;
     rendered.add_entries(translation.entries, input, live)?;
     rendered.add_directories(translation.volumes, live);

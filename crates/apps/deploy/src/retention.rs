@@ -2,8 +2,8 @@
 
 use crate::apply::Executor;
 use crate::images::tag;
-use crate::object::{self, Live, name};
-use crate::release::{self, Action, Contents, History, Release};
+use crate::object::{self, LiveState, name};
+use crate::release::{self, Action, History, Release, ReleaseSpec};
 use crate::warn;
 use anyhow::Result;
 use inventory::pods;
@@ -29,7 +29,7 @@ pub(crate) fn has_lost_layers(image: &Image, listed: &[ListedImage]) -> bool {
 }
 
 /// Why a rollback to these contents is impossible.
-pub(crate) fn obstacle(contents: &Contents, live: Live, listed: &[ListedImage]) -> Option<String> {
+pub(crate) fn obstacle(contents: &ReleaseSpec, live: LiveState, listed: &[ListedImage]) -> Option<String> {
     let mut images =
         contents.built_in_images().into_iter().filter(|image| image.repository.namespace == live.namespace);
     if let Some(image) = images.find(|image| find(image, listed).is_none_or(|found| found.copies == 0)) {
@@ -42,7 +42,7 @@ pub(crate) fn obstacle(contents: &Contents, live: Live, listed: &[ListedImage]) 
 /// The releases beyond the newest `keep` that succeeded. The current one and the numbering always stay.
 pub(crate) fn surplus(history: &History, keep: usize) -> BTreeSet<u32> {
     let kept = BTreeSet::from_iter(history.succeeded().take(keep.max(1)).map(|release| release.number));
-    let others = history.0.iter().rev().filter(|release| release.state != release::State::Succeeded);
+    let others = history.0.iter().rev().filter(|release| release.state != release::ReleaseState::Succeeded);
     let is_recent = |release: &&Release| kept.first().is_none_or(|oldest| release.number > *oldest);
     let recent = BTreeSet::from_iter(others.take(RELEASES_MAX).filter(is_recent).map(|release| release.number));
     history
@@ -60,7 +60,7 @@ fn as_workload(revision: &Value) -> Value {
 }
 
 /// The project's Secrets that no workload, pod, revision or release uses.
-fn unused_secrets<'a>(history: &History, live: Live<'a>) -> Vec<&'a Value> {
+fn unused_secrets<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> {
     let revisions = Vec::from_iter(live.cluster.all("ControllerRevision", live.namespace).map(as_workload));
     let recorded = history.0.iter().flat_map(|release| release.contents.workloads());
     let used = BTreeSet::from_iter(
@@ -70,7 +70,7 @@ fn unused_secrets<'a>(history: &History, live: Live<'a>) -> Vec<&'a Value> {
 }
 
 /// The ReplicaSets and ControllerRevisions without pods whose versions no release has.
-fn old_revisions<'a>(history: &History, live: Live<'a>) -> Vec<&'a Value> {
+fn old_revisions<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> {
     let current = Vec::from_iter(live.own(&compose::WORKLOADS));
     let recorded = history.0.iter().flat_map(|release| release.contents.workloads());
     let versions = BTreeSet::from_iter(recorded.chain(current.iter().copied()).map(object::version));
@@ -121,7 +121,7 @@ pub(crate) async fn drop_releases(
 
 /// Moves the tags that this command has pushed back to the current release, or deletes those that it does not need. An image
 /// of a failed or removed service is then collected with its last release.
-pub(crate) async fn reset_tags(executor: &Executor<'_>, pushed: &BTreeSet<Image>, current: &Contents) {
+pub(crate) async fn reset_tags(executor: &Executor<'_>, pushed: &BTreeSet<Image>, current: &ReleaseSpec) {
     let (registry, needed) = (&executor.project.cluster.registry, current.built_in_images());
     for image in pushed.iter().filter(|image| !needed.contains(image)) {
         let result = match needed.iter().find(|other| other.repository == image.repository) {
@@ -138,7 +138,7 @@ pub(crate) async fn reset_tags(executor: &Executor<'_>, pushed: &BTreeSet<Image>
 pub(crate) async fn unrestorable(
     project: &crate::project::Project,
     history: &History,
-    live: Live<'_>,
+    live: LiveState<'_>,
 ) -> Result<Vec<(u32, String)>> {
     let older = Vec::from_iter(history.succeeded().skip(1).filter(|release| release.action != Action::Down));
     let has_images = older.iter().any(|release| !release.contents.built_in_images().is_empty());
@@ -149,7 +149,7 @@ pub(crate) async fn unrestorable(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::release::State::{self, Failed, RolledBack, Succeeded};
+    use crate::release::ReleaseState::{self, Failed, RolledBack, Succeeded};
 
     #[test]
     fn a_release_needs_its_layers_and_its_secrets() {
@@ -157,14 +157,15 @@ mod tests {
         let container =
             json!({"image": format!("balsa.internal/n/web@{digest}"), "envFrom": [{"secretRef": {"name": "env"}}]});
         let workload = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {"spec": {"containers": [container]}}}});
-        let contents = Contents { objects: vec![workload], ..Contents::default() };
+        let contents = ReleaseSpec { objects: vec![workload], ..ReleaseSpec::default() };
         let why = |copies, secret: &str| {
             let cluster = inventory::Inventory::from_iter([
                 json!({"kind": "Secret", "metadata": {"namespace": "n", "name": secret}}),
             ]);
             let (name, pushed) = ("balsa.internal/n/web:deployed".into(), String::new());
             let listed = [ListedImage { name, digest, bytes: 1, pushed, copies, kept_by: None }];
-            obstacle(&contents, Live { project: "p", namespace: "n", cluster: &cluster }, &listed).unwrap_or_default()
+            obstacle(&contents, LiveState { project: "p", namespace: "n", cluster: &cluster }, &listed)
+                .unwrap_or_default()
         };
         let expected = ["", "no reachable master has its image of web", "its Secret env was deleted"];
         assert_eq!([why(1, "env"), why(0, "env"), why(1, "other")], expected);
@@ -172,9 +173,9 @@ mod tests {
 
     #[test]
     fn failures_do_not_push_the_working_releases_out() {
-        let dropped = |states: &[State], keep| {
-            let release = |(number, state): (u32, &State)| {
-                let (time, user, contents) = (String::new(), String::new(), Contents::default());
+        let dropped = |states: &[ReleaseState], keep| {
+            let release = |(number, state): (u32, &ReleaseState)| {
+                let (time, user, contents) = (String::new(), String::new(), ReleaseSpec::default());
                 Release { number, action: Action::Deploy, state: *state, time, user, origin: None, contents }
             };
             Vec::from_iter(surplus(&History((1..).zip(states).map(release).collect()), keep))

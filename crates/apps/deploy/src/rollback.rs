@@ -1,18 +1,18 @@
 //! The plan that undoes a failed release. Pure.
 
-use crate::baseline::{self, Baseline};
+use crate::baseline::{self, RollbackTarget};
 use crate::hosts::{self, Ca};
-use crate::object::{self, Live};
+use crate::object::{self, LiveState};
 use crate::plan::{Mode, Plan, Step};
-use crate::release::{Contents, History};
-use crate::render::Wanted;
+use crate::release::{History, ReleaseSpec};
+use crate::render::DesiredState;
 use objects::Value;
 use objects::views::Workload;
 
 pub(crate) struct Rollback {
     pub(crate) plan: Plan,
     /// What runs afterward.
-    pub(crate) baseline: Baseline,
+    pub(crate) baseline: RollbackTarget,
     /// The release that it returns to.
     number: u32,
     /// About the one-off services of the failed release.
@@ -22,17 +22,17 @@ pub(crate) struct Rollback {
 impl Rollback {
     /// `before` is the project at the start of the failed release.
     pub(crate) fn of(
-        (number, to): (u32, &Contents),
-        failed: &Wanted,
-        (before, history): (Live, &History),
-        now: Live,
+        (number, to): (u32, &ReleaseSpec),
+        failed: &DesiredState,
+        (before, history): (LiveState, &History),
+        now: LiveState,
         ca: Ca,
     ) -> Rollback {
-        let baseline = Baseline::of(Some(number), to, &failed.contents, now);
+        let baseline = RollbackTarget::of(Some(number), to, &failed.contents, now);
         // The annotations that a user has added since that release can restrict access.
         let hosts = [hosts::remembered(before, history), to.hosts.clone()].concat();
-        let contents = Contents { hosts, ..baseline.contents.clone() };
-        let wanted = Wanted { contents, untouched: failed.untouched.clone(), ..Wanted::default() };
+        let contents = ReleaseSpec { hosts, ..baseline.contents.clone() };
+        let wanted = DesiredState { contents, untouched: failed.untouched.clone(), ..DesiredState::default() };
         let mut plan =
             Plan::of(&wanted, now, Mode::Restore { lasting_jobs: &baseline::restorable_jobs(to, before) }, ca);
         // A service that was already broken must not keep the rest of the project from returning.

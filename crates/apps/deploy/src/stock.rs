@@ -1,9 +1,9 @@
 //! Finds the digest and the settings of each image that a project names and does not build.
 
 use crate::check::{self, Trial};
-use crate::object::{self, Live};
+use crate::object::{self, LiveState};
 use crate::project::Project;
-use crate::render::Wanted;
+use crate::render::DesiredState;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::progress::Progress;
 use compose::images::{Resolved, Stock};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 pub(crate) struct Resolver<'a> {
     pub(crate) project: &'a Project,
-    pub(crate) live: Live<'a>,
+    pub(crate) live: LiveState<'a>,
     /// The images of the previous release.
     pub(crate) earlier: &'a BTreeMap<String, Resolved>,
     pub(crate) pulls_all: bool,
@@ -112,7 +112,7 @@ impl Resolver<'_> {
         &self,
         model: &Model,
         built: &BTreeMap<String, Resolved>,
-        draft: &Wanted,
+        draft: &DesiredState,
     ) -> Resolution {
         let mut resolution = Resolution::default();
         for (service, _) in model.services().filter(|(service, _)| !built.contains_key(*service)) {

@@ -2,15 +2,15 @@
 
 use crate::apply::Executor;
 use crate::args::Rollout;
-use crate::baseline::{self, Baseline};
+use crate::baseline::{self, RollbackTarget};
 use crate::check::{self, Findings};
 use crate::lock::{Lock, Lost};
-use crate::object::{CLAIM, Live, path};
+use crate::object::{CLAIM, LiveState, path};
 use crate::origin::Origin;
 use crate::plan::{Plan, Step};
 use crate::project::{Project, Snapshot};
-use crate::release::{Action, Contents, History, Release, State};
-use crate::render::Wanted;
+use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
+use crate::render::DesiredState;
 use crate::rollback::Rollback;
 use crate::{ports, quota, retention, urls, warn};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -20,10 +20,10 @@ use inventory::resource;
 use std::collections::BTreeSet;
 
 /// A release that is planned.
-pub(crate) struct Change {
+pub(crate) struct PlannedRelease {
     pub(crate) action: Action,
     pub(crate) origin: Option<Origin>,
-    pub(crate) wanted: Wanted,
+    pub(crate) wanted: DesiredState,
     pub(crate) plan: Plan,
     /// The images that this run pushes.
     pub(crate) pushed: BTreeSet<oci::Image>,
@@ -62,27 +62,27 @@ impl<'a> Transaction<'a> {
         Ok(Transaction { project, rollout, user, snapshot, history })
     }
 
-    pub(crate) fn live(&self) -> Live<'_> {
+    pub(crate) fn live(&self) -> LiveState<'_> {
         self.project.live(&self.snapshot.objects)
     }
 
     /// Hides the values of all variables that the project has or has had.
-    pub(crate) fn hider(&self, contents: &Contents) -> impl Fn(&str) -> String + use<> {
+    pub(crate) fn hider(&self, contents: &ReleaseSpec) -> impl Fn(&str) -> String + use<> {
         let mut all = Vec::from_iter(self.history.0.iter().map(|release| release.contents.variables.clone()));
         all.push(contents.variables.clone());
         all.dedup();
         move |text| all.iter().rev().fold(text.to_string(), |text, variables| variables.hide(&text))
     }
 
-    fn next_release(&self, action: Action, origin: Option<Origin>, contents: Contents) -> Release {
+    fn next_release(&self, action: Action, origin: Option<Origin>, contents: ReleaseSpec) -> Release {
         let (number, time, user) = (self.history.next_number(), cli_support::now().rfc3339(), self.user.clone());
-        Release { number, action, state: State::Pending, time, user, origin, contents }
+        Release { number, action, state: ReleaseState::Pending, time, user, origin, contents }
     }
 
     /// `obstacles` are the caller's own, and `findings` those of earlier checks.
     pub(crate) async fn check(
         &self,
-        change: &Change,
+        change: &PlannedRelease,
         mut obstacles: Vec<String>,
         mut findings: Findings,
     ) -> Result<()> {
@@ -126,12 +126,12 @@ impl<'a> Transaction<'a> {
     }
 
     /// Records what runs, unless a release has it. Returns the number of that release.
-    async fn save_baseline(&mut self, lock: &Lock<'_>, baseline: &Baseline) -> Result<u32> {
+    async fn save_baseline(&mut self, lock: &Lock<'_>, baseline: &RollbackTarget) -> Result<u32> {
         let Some(action) = baseline.action() else { return baseline.number.context("a baseline has no release") };
         let origin =
             self.history.succeeded().next().or(self.history.intended()).and_then(|release| release.origin.clone());
         let release =
-            Release { state: State::Succeeded, ..self.next_release(action, origin, baseline.contents.clone()) };
+            Release { state: ReleaseState::Succeeded, ..self.next_release(action, origin, baseline.contents.clone()) };
         let number = release.number;
         self.save(lock, release).await.map(|()| number)
     }
@@ -142,8 +142,8 @@ impl<'a> Transaction<'a> {
         executor: &Executor<'_>,
         failed: &Release,
         number: u32,
-        to: &Contents,
-        change: &Change,
+        to: &ReleaseSpec,
+        change: &PlannedRelease,
     ) -> Result<Vec<String>> {
         eprintln!("Release {} failed. Rolling back to release {number}.", failed.number);
         let now = self.project.snapshot().await?;
@@ -154,8 +154,8 @@ impl<'a> Transaction<'a> {
         // Without this record, the failed release must stay open, so that `balsa app rollback` completes the return.
         self.save_baseline(executor.lock, &rollback.baseline).await?;
         // The variables stay, so that their values are hidden in later output.
-        let contents = Contents { variables: failed.contents.variables.clone(), ..Contents::default() };
-        self.save(executor.lock, Release { state: State::RolledBack, contents, ..failed.clone() }).await?;
+        let contents = ReleaseSpec { variables: failed.contents.variables.clone(), ..ReleaseSpec::default() };
+        self.save(executor.lock, Release { state: ReleaseState::RolledBack, contents, ..failed.clone() }).await?;
         retention::reset_tags(executor, &change.pushed, &rollback.baseline.contents).await;
         Ok(rollback.report(failed.number))
     }
@@ -165,10 +165,10 @@ impl<'a> Transaction<'a> {
         &mut self,
         executor: &Executor<'_>,
         release: Release,
-        to: Option<(u32, Contents)>,
-        change: &Change,
+        to: Option<(u32, ReleaseSpec)>,
+        change: &PlannedRelease,
     ) -> Vec<String> {
-        let release = Release { state: State::Failed, ..release };
+        let release = Release { state: ReleaseState::Failed, ..release };
         if let Err(error) = self.save(executor.lock, release.clone()).await {
             return vec![format!("The project was not rolled back: {error:#}. The next deploy completes it.")];
         }
@@ -184,17 +184,17 @@ impl<'a> Transaction<'a> {
     }
 
     /// Whether the release is to be recorded although no object changes.
-    fn is_news(&self, change: &Change) -> bool {
+    fn is_news(&self, change: &PlannedRelease) -> bool {
         let wanted = &change.wanted.contents;
         self.history.intended().is_none_or(|last| {
-            last.state != State::Succeeded
+            last.state != ReleaseState::Succeeded
                 || last.origin.is_none()
                 || last.contents.variables != wanted.variables
                 || last.contents.health_paths != wanted.health_paths
         })
     }
 
-    async fn perform(&mut self, executor: &Executor<'_>, change: &Change) -> Result<()> {
+    async fn perform(&mut self, executor: &Executor<'_>, change: &PlannedRelease) -> Result<()> {
         let commit = change.plan.steps.iter().position(|step| matches!(step, Step::Commit)).unwrap_or(0);
         let (decisive, remains) = change.plan.steps.split_at(commit);
         if change.plan.is_empty() {
@@ -203,8 +203,11 @@ impl<'a> Transaction<'a> {
                 return Ok(());
             }
         }
-        let baseline =
-            if change.plan.is_empty() { None } else { Baseline::before(&self.history, &change.wanted, self.live()) };
+        let baseline = if change.plan.is_empty() {
+            None
+        } else {
+            RollbackTarget::before(&self.history, &change.wanted, self.live())
+        };
         let to = match baseline {
             Some(baseline) => Some((
                 self.save_baseline(executor.lock, &baseline).await.context("nothing was changed")?,
@@ -222,7 +225,7 @@ impl<'a> Transaction<'a> {
         release.contents.lasting_jobs =
             baseline::lasting_jobs(&release.contents, self.project.live(&self.project.read(&["Job"]).await?));
         let number = release.number;
-        self.save(executor.lock, Release { state: State::Succeeded, ..release }).await?;
+        self.save(executor.lock, Release { state: ReleaseState::Succeeded, ..release }).await?;
         executor
             .run(remains)
             .await
@@ -261,7 +264,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// A signal stops it at once, and leaves a state that the next release completes.
-    pub(crate) async fn commit(&mut self, lock: &Lock<'_>, change: &Change) -> Result<()> {
+    pub(crate) async fn commit(&mut self, lock: &Lock<'_>, change: &PlannedRelease) -> Result<()> {
         let hide = self.hider(&change.wanted.contents);
         let executor = Executor { project: self.project, lock, timeout: self.rollout.timeout, hide: &hide };
         let work = async {
@@ -277,8 +280,8 @@ impl<'a> Transaction<'a> {
             result = work => return result.map_err(|error| anyhow!(hide(&format!("{error:#}")))),
             signal = cli_support::stop_signal() => signal?,
         }
-        if let Some(pending) = self.history.0.last().filter(|release| release.state == State::Pending).cloned() {
-            self.save(lock, Release { state: State::Interrupted, ..pending }).await?;
+        if let Some(pending) = self.history.0.last().filter(|release| release.state == ReleaseState::Pending).cloned() {
+            self.save(lock, Release { state: ReleaseState::Interrupted, ..pending }).await?;
         }
         Err(anyhow!("interrupted; deploy again to complete the change, or undo it with `balsa app rollback`"))
     }

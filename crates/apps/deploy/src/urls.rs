@@ -2,7 +2,7 @@
 
 use crate::apply::{Executor, SETTLE, pause};
 use crate::hosts::{self, Ca};
-use crate::object::{self, Live, addresses, is_entrance, kind, name};
+use crate::object::{self, LiveState, addresses, is_entrance, kind, name};
 use crate::plan::{Plan, Write};
 use crate::{merge, warn};
 use anyhow::{Result, bail};
@@ -13,7 +13,7 @@ use objects::{Value, ValueExt};
 use std::time::Instant;
 
 /// The URLs of one Service or Ingress.
-pub(crate) fn of(entrance: &Value, live: Live) -> Vec<String> {
+pub(crate) fn of(entrance: &Value, live: LiveState) -> Vec<String> {
     if kind(entrance) == "Ingress" {
         let is_secure = hosts::secret(name(entrance), live.namespace, live.cluster).is_some();
         return vec![format!("{}://{}", if is_secure { "https" } else { "http" }, name(entrance))];

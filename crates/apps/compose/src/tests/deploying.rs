@@ -1,7 +1,7 @@
 //! What `balsa deploy` builds, routes and adds.
 
 use super::*;
-use crate::release::{self, Release};
+use crate::release::{self, DeployTranslation};
 
 fn model(files: &[(&str, &str)]) -> Model {
     let dir = tempfile::tempdir().unwrap();
@@ -13,12 +13,12 @@ fn project(services: &str) -> Model {
     model(&[("compose.yaml", &format!("services: {{{services}}}"))])
 }
 
-fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, Release)> {
+fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, DeployTranslation)> {
     deployed_to(&Inventory::default(), project(services), host, volumes)
 }
 
 /// Deploys over an earlier release, whose claims are bound by then.
-fn after(earlier: &Release, model: Model) -> Release {
+fn after(earlier: &DeployTranslation, model: Model) -> DeployTranslation {
     let mut objects = Vec::from_iter(earlier.translation.entries.iter().filter_map(|entry| entry.object.clone()));
     for claim in objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
         claim.object("metadata.annotations").insert(objects::storage::SELECTED_NODE.into(), "n".into());
@@ -27,7 +27,12 @@ fn after(earlier: &Release, model: Model) -> Release {
 }
 
 /// Each built image declares the port 8080 and these volumes. Returns the routes as text.
-fn deployed_to(cluster: &Inventory, mut model: Model, host: &str, volumes: Value) -> Result<(String, Release)> {
+fn deployed_to(
+    cluster: &Inventory,
+    mut model: Model,
+    host: &str,
+    volumes: Value,
+) -> Result<(String, DeployTranslation)> {
     let options = Options::default();
     let settings = serde_json::from_value(json!({"ExposedPorts": {"8080/tcp": {}}, "Volumes": volumes}))?;
     for build in model.builds(&options)? {
@@ -41,7 +46,7 @@ fn deployed_to(cluster: &Inventory, mut model: Model, host: &str, volumes: Value
     Ok((shown.join(", "), release::translate(&mut model, &routes, &Default::default(), cluster, &options)?))
 }
 
-fn find(release: &Release, kind: &str, name: &str) -> Value {
+fn find(release: &DeployTranslation, kind: &str, name: &str) -> Value {
     let entry = release.translation.entries.iter().find(|entry| entry.kind == kind && entry.name.starts_with(name));
     entry.and_then(|entry| entry.object.clone()).unwrap_or_default()
 }
@@ -251,7 +256,12 @@ fn a_volume_sets_the_schedule_of_its_backups() {
 }
 
 /// Returns the release, and whether its pod has an `emptyDir`. The image declares `/data`, and is inspected if it has an ID.
-fn with_stock_image(earlier: Option<&Release>, settings: &str, name: &str, id: &str) -> (Release, bool) {
+fn with_stock_image(
+    earlier: Option<&DeployTranslation>,
+    settings: &str,
+    name: &str,
+    id: &str,
+) -> (DeployTranslation, bool) {
     let mut model = project(&format!("db: {{image: '{name}', {settings}}}"));
     let settings = serde_json::from_value(json!({"Volumes": {"/data/": {}}})).unwrap();
     let image =

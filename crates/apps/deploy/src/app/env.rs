@@ -3,10 +3,10 @@
 use super::Scope;
 use super::releases::restore;
 use crate::args::{Allowed, Rollout};
-use crate::baseline::Baseline;
-use crate::object::{Live, name};
-use crate::release::{Action, History, State};
-use crate::render::Wanted;
+use crate::baseline::RollbackTarget;
+use crate::object::{LiveState, name};
+use crate::release::{Action, History, ReleaseState};
+use crate::render::DesiredState;
 use crate::transaction;
 use crate::variables::{Assignment, Name};
 use anyhow::{Context, Result, ensure};
@@ -61,7 +61,7 @@ struct Settings {
 }
 
 /// Those that `kubectl set env` has added. They take precedence over all others.
-fn added_by_hand<'a>(live: Live<'a>) -> impl Iterator<Item = (&'a Value, &'a str)> {
+fn added_by_hand<'a>(live: LiveState<'a>) -> impl Iterator<Item = (&'a Value, &'a str)> {
     live.own(&compose::WORKLOADS).flat_map(|workload| {
         let container = Workload::of(workload).spec().template().spec().containers().first().unwrap_or_default();
         container.env().iter().map(move |variable| (workload, variable.name()))
@@ -94,10 +94,10 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
     let project = scope.project().await?;
     transaction::locked(&project, settings.rollout, async |mut transaction, lock| {
         let (live, history) = (transaction.live(), &transaction.history);
-        let running = Baseline::before(history, &Wanted::default(), live).map(|baseline| baseline.contents);
+        let running = RollbackTarget::before(history, &DesiredState::default(), live).map(|baseline| baseline.contents);
         // A release that has failed for want of a variable is tried again with it.
         let unfinished = history.intended().filter(|release| release.is_unfinished());
-        if let Some(release) = unfinished.filter(|release| release.state != State::Failed) {
+        if let Some(release) = unfinished.filter(|release| release.state != ReleaseState::Failed) {
             anyhow::bail!(
                 "release {} was interrupted; first deploy again, or run `balsa app rollback`",
                 release.number
@@ -139,7 +139,7 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
             }
             contents.variables.set(assignment);
         }
-        let mut wanted = Wanted { contents, ..Wanted::default() };
+        let mut wanted = DesiredState { contents, ..DesiredState::default() };
         for workload in wanted.contents.objects.iter_mut().filter(|object| crate::object::is_workload(object)) {
             wanted.secrets.extend(wanted.contents.variables.apply(workload));
         }

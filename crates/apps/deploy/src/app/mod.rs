@@ -8,7 +8,7 @@ pub(crate) mod releases;
 mod run;
 mod volumes;
 
-use crate::object::{self, Live};
+use crate::object::{self, LiveState};
 use crate::origin::Origin;
 use crate::project::{self, Cluster, Project};
 use anyhow::{Context, Result, bail, ensure};
@@ -137,7 +137,7 @@ impl Scope {
 }
 
 /// The workload of a service, as the file or the cluster names it.
-fn workload<'a>(live: Live<'a>, service: &str) -> Result<&'a Value> {
+fn workload<'a>(live: LiveState<'a>, service: &str) -> Result<&'a Value> {
     let all = || live.own(&compose::WORKLOADS);
     all().find(|workload| object::name(workload) == compose::label(service)).with_context(|| {
         let names = Vec::from_iter(all().map(object::name));

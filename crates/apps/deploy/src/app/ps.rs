@@ -1,7 +1,7 @@
 //! `balsa app ps`.
 
 use super::Scope;
-use crate::object::{self, Live, REMOVED_KINDS, has_condition, is_entrance, name};
+use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_entrance, name};
 use crate::progress::{self, Progress};
 use crate::release::History;
 use crate::{hosts, urls};
@@ -39,7 +39,7 @@ struct Row<'a> {
     urls: Vec<String>,
 }
 
-fn row<'a>(workload: &'a Value, live: Live<'a>) -> Row<'a> {
+fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
     let (view, service) = (Workload::of(workload), name(workload));
     let replicas =
         view.spec().replicas().or(view.spec().parallelism()).or(view.status().desired_number_scheduled()).unwrap_or(0);

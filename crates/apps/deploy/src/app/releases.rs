@@ -6,12 +6,12 @@ use crate::args::{Allowed, Rollout};
 use crate::check::Findings;
 use crate::hosts::{self, Remembered};
 use crate::lock::Lock;
-use crate::object::{self, CLAIM, Live, kind, name};
+use crate::object::{self, CLAIM, LiveState, kind, name};
 use crate::origin::{Origin, Relation};
 use crate::plan::{Mode, Plan};
-use crate::release::{Action, Contents, History, Release, State};
-use crate::render::Wanted;
-use crate::transaction::{self, Change, Transaction};
+use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
+use crate::render::DesiredState;
+use crate::transaction::{self, PlannedRelease, Transaction};
 use crate::{baseline, guards, merge, retention};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::output::{Format, print_table};
@@ -85,12 +85,14 @@ fn description(action: Action) -> String {
 
 fn state(release: &Release, history: &History) -> &'static str {
     match release.state {
-        State::Succeeded if history.succeeded().next().is_some_and(|last| last.number == release.number) => "current",
-        State::Succeeded => "superseded",
-        State::Pending if history.next_number() == release.number + 1 => "pending",
-        State::Pending | State::Interrupted => "interrupted",
-        State::Failed => "failed",
-        State::RolledBack => "rolled back",
+        ReleaseState::Succeeded if history.succeeded().next().is_some_and(|last| last.number == release.number) => {
+            "current"
+        }
+        ReleaseState::Succeeded => "superseded",
+        ReleaseState::Pending if history.next_number() == release.number + 1 => "pending",
+        ReleaseState::Pending | ReleaseState::Interrupted => "interrupted",
+        ReleaseState::Failed => "failed",
+        ReleaseState::RolledBack => "rolled back",
     }
 }
 
@@ -138,7 +140,7 @@ pub(super) async fn restore(
     transaction: &mut Transaction<'_>,
     lock: &Lock<'_>,
     (action, origin): (Action, Option<Origin>),
-    wanted: Wanted,
+    wanted: DesiredState,
     allowed: Allowed,
 ) -> Result<()> {
     let live = transaction.live();
@@ -150,7 +152,7 @@ pub(super) async fn restore(
     if !allowed.erase_data {
         obstacles.extend(guards::uninspected(&transaction.history, live));
     }
-    let change = Change { action, origin, wanted, plan, pushed: BTreeSet::new() };
+    let change = PlannedRelease { action, origin, wanted, plan, pushed: BTreeSet::new() };
     transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
     transaction.commit(lock, &change).await
 }
@@ -164,14 +166,14 @@ pub(crate) fn target(history: &History, number: Option<u32>) -> Result<&Release>
     let release = history.0.iter().find(|release| release.number == number);
     let release = release.with_context(|| format!("there is no release {number}; see `balsa app history`"))?;
     ensure!(
-        release.state == State::Succeeded && release.action != Action::Down,
+        release.state == ReleaseState::Succeeded && release.action != Action::Down,
         "release {number} never ran; see `balsa app history`"
     );
     Ok(release)
 }
 
 /// Whether the release has the Services and ports of an Ingress.
-fn serves(contents: &Contents, ingress: &Value) -> bool {
+fn serves(contents: &ReleaseSpec, ingress: &Value) -> bool {
     objects::kinds::ingress::backends(Ingress::of(ingress)).map(|backend| backend.service()).all(|backend| {
         let service =
             contents.objects.iter().find(|object| kind(object) == "Service" && name(object) == backend.name());
@@ -183,11 +185,11 @@ fn serves(contents: &Contents, ingress: &Value) -> bool {
 
 /// The release's contents with today's hosts. Each leads where it did in that release, or else where it does now. Pure.
 pub(crate) fn with_current_hosts(
-    contents: &Contents,
+    contents: &ReleaseSpec,
     known: Vec<Remembered>,
     removed: &[Host],
-    live: Live,
-) -> Result<Contents> {
+    live: LiveState,
+) -> Result<ReleaseSpec> {
     let mut restored = contents.clone();
     let recorded = Vec::from_iter(restored.objects.extract_if(.., |object| kind(object) == "Ingress"));
     restored.hosts = known.into_iter().filter(|host| removed.iter().all(|other| other.name != host.name)).collect();
@@ -237,8 +239,10 @@ pub(super) async fn rollback(args: &Rollback) -> Result<()> {
                 .map(|name| format!("{name} has no restart policy, so it was not started; `balsa deploy` starts it.")),
         );
         eprintln!("Rolling back to release {number}");
-        let (wanted, allowed) =
-            (Wanted { contents, ..Wanted::default() }, Allowed { erase_data: args.erase_data, ..Allowed::default() });
+        let (wanted, allowed) = (
+            DesiredState { contents, ..DesiredState::default() },
+            Allowed { erase_data: args.erase_data, ..Allowed::default() },
+        );
         restore(&mut transaction, lock, (Action::Rollback(number), origin), wanted, allowed).await?;
         notes.iter().for_each(|note| eprintln!("{}", printable(note)));
         Ok(())
@@ -267,12 +271,12 @@ pub(super) async fn down(args: &Down) -> Result<()> {
             bail!("{why}");
         }
         let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[CLAIM]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
-        let contents = Contents { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
+        let contents = ReleaseSpec { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
         restore(
             &mut transaction,
             lock,
             (Action::Down, origin),
-            Wanted { contents, ..Wanted::default() },
+            DesiredState { contents, ..DesiredState::default() },
             Allowed { erase_data, ..Allowed::default() },
         )
         .await?;

@@ -5,7 +5,7 @@
 
 use super::{Scope, workload};
 use crate::apply::pause;
-use crate::object::{self, Live, name, path};
+use crate::object::{self, LiveState, name, path};
 use crate::project::Project;
 use crate::variables::Assignment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -107,7 +107,7 @@ fn sleeping(pod: &Value, image: &Settings) -> (Value, Vec<String>) {
 }
 
 /// The service's NetworkPolicy, for the pod.
-fn policy(live: Live, service: &str, name: &str) -> Option<Value> {
+fn policy(live: LiveState, service: &str, name: &str) -> Option<Value> {
     let spec = NetworkPolicy::of(live.get("NetworkPolicy", service)?).spec();
     let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec});
     NetworkPolicy::edit(&mut policy).spec().pod_selector().set(json!({"matchLabels": {RUN: name}}));

@@ -8,8 +8,8 @@ mod workloads;
 
 use crate::hosts::{self, Annotations, Ca};
 use crate::merge;
-use crate::object::{self, CLAIM, Live, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
-use crate::render::Wanted;
+use crate::object::{self, CLAIM, LiveState, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
+use crate::render::DesiredState;
 use inventory::target::DIGEST;
 use inventory::volume::Volume;
 use objects::compose::Condition;
@@ -74,8 +74,8 @@ pub(crate) struct Plan {
 }
 
 struct Planner<'a> {
-    wanted: &'a Wanted,
-    live: Live<'a>,
+    wanted: &'a DesiredState,
+    live: LiveState<'a>,
     mode: Mode<'a>,
     /// The wanted objects, without those of the untouched services.
     objects: Vec<Value>,
@@ -105,7 +105,7 @@ pub(crate) fn is_imported(object: &Value) -> bool {
 }
 
 /// The live objects that the release does not have.
-fn leftovers<'a>(wanted: &Wanted, live: Live<'a>) -> Vec<&'a Value> {
+fn leftovers<'a>(wanted: &DesiredState, live: LiveState<'a>) -> Vec<&'a Value> {
     let has_service = |name: &str| wanted.contents.workload(name).is_some() && !wanted.untouched.contains(name);
     // The Service of an import can hold the ports of the proxy.
     let is_adopted = |object: &Value| {
@@ -267,7 +267,7 @@ impl<'a> Planner<'a> {
 }
 
 impl Plan {
-    pub(crate) fn of(wanted: &Wanted, live: Live, mode: Mode, ca: Ca) -> Plan {
+    pub(crate) fn of(wanted: &DesiredState, live: LiveState, mode: Mode, ca: Ca) -> Plan {
         let is_touched = |object: &&Value| object::owner(object).is_none_or(|owner| !wanted.untouched.contains(&owner));
         let complete = |object: &Value| {
             if kind(object) == "Ingress" { hosts::secured(object, ca, live.cluster) } else { object.clone() }

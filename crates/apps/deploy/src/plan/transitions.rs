@@ -1,8 +1,8 @@
 //! The forms that objects have while the old and the new version both run.
 
 use crate::merge;
-use crate::object::{Live, name};
-use crate::render::Wanted;
+use crate::object::{LiveState, name};
+use crate::render::DesiredState;
 use compose::backends::workload_name;
 use compose::network_peers;
 use objects::views::{NetworkPolicy, Service, Workload};
@@ -47,7 +47,7 @@ fn widened(policy: &Value, other: Option<&Value>, other_workload: &Value) -> Val
 }
 
 /// For a wanted policy. `None` for a service that has no old pods.
-pub(super) fn policy(policy: &Value, wanted: &Wanted, live: Live) -> Option<Value> {
+pub(super) fn policy(policy: &Value, wanted: &DesiredState, live: LiveState) -> Option<Value> {
     let (present, workload) = (live.counterpart(policy), live.workload(name(policy))?);
     if present.is_some_and(|present| merge::changes(policy, present).is_none())
         || wanted.untouched.contains(name(policy))
@@ -58,7 +58,7 @@ pub(super) fn policy(policy: &Value, wanted: &Wanted, live: Live) -> Option<Valu
 }
 
 /// For a policy that is deleted at the end, while its service stays.
-pub(super) fn last_policy(present: &Value, wanted: &Wanted) -> Option<Value> {
+pub(super) fn last_policy(present: &Value, wanted: &DesiredState) -> Option<Value> {
     Some(widened(&merge::applied(present), None, wanted.contents.workload(name(present))?))
 }
 

@@ -2,7 +2,7 @@
 
 use super::world::World;
 use crate::origin::{Origin, Repository};
-use crate::release::{Action, State};
+use crate::release::{Action, ReleaseState};
 use generators::edits::{self, Entrance, Run, World as _};
 use objects::{Value, ValueExt};
 
@@ -96,7 +96,7 @@ fn a_database_is_rolled_back_only_if_its_new_version_has_not_run() {
     check(world, &[&DB.replacen('{', "{entrypoint: [/missing], ", 1)], "", "failed release 1 runs again");
     check(world, &[&DB.replace("[a]", "[crash]")], "", "failed apart from db");
     let states = Vec::from_iter(world.history("shop").0.iter().map(|release| (release.action, release.state)));
-    assert_eq!(states[2..], [(Action::Deploy, State::RolledBack), (Action::Mixed(1), State::Succeeded)]);
+    assert_eq!(states[2..], [(Action::Deploy, ReleaseState::RolledBack), (Action::Mixed(1), ReleaseState::Succeeded)]);
     assert_eq!(crate::app::releases::target(&world.history("shop"), None).unwrap().number, 1);
 }
 

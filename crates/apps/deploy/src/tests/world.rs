@@ -2,16 +2,16 @@
 
 use super::cluster::Cluster;
 use crate::args::Allowed;
-use crate::baseline::{self, Baseline};
+use crate::baseline::{self, RollbackTarget};
 use crate::command::{Known, Request};
 use crate::hosts::{self, Ca};
-use crate::object::{self, Live, kind, subject};
+use crate::object::{self, LiveState, kind, subject};
 use crate::origin::Origin;
 use crate::plan::{Plan, Step};
 use crate::ports::{self, Pool};
-use crate::release::{Action, Contents, History, Release, State};
+use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::rollback::Rollback;
-use crate::transaction::Change;
+use crate::transaction::PlannedRelease;
 use crate::variables::Assignment;
 use anyhow::{Context, Result, bail, ensure};
 use compose::images::Resolved;
@@ -75,7 +75,7 @@ impl World {
     }
 
     pub(super) fn history(&self, project: &str) -> History {
-        History::of(Live { project, namespace: project, cluster: &self.cluster.inventory() }).unwrap()
+        History::of(LiveState { project, namespace: project, cluster: &self.cluster.inventory() }).unwrap()
     }
 
     fn request(&self, command: &Command) -> Result<Request> {
@@ -121,7 +121,7 @@ impl World {
         Ok(images)
     }
 
-    fn prepare(&mut self, command: &Command, live: Live, history: &History) -> Result<Change> {
+    fn prepare(&mut self, command: &Command, live: LiveState, history: &History) -> Result<PlannedRelease> {
         let request = self.request(command)?;
         let (services, mut directories) = (self.images(&request)?, BTreeMap::new());
         let draft = request.render(&Known { services: &services, directories: &directories }, history, live)?;
@@ -147,16 +147,16 @@ impl World {
         Ok(change)
     }
 
-    fn save(&mut self, project: &str, number: u32, action: Action, state: State, contents: &Contents) {
+    fn save(&mut self, project: &str, number: u32, action: Action, state: ReleaseState, contents: &ReleaseSpec) {
         let (origin, contents) = (Some(self.origin.clone()), contents.clone());
         let release = Release { number, action, state, time: String::new(), user: String::new(), origin, contents };
         self.cluster.put(release.secret(project, project).unwrap());
     }
 
-    fn save_baseline(&mut self, project: &str, baseline: &Baseline) -> u32 {
+    fn save_baseline(&mut self, project: &str, baseline: &RollbackTarget) -> u32 {
         let Some(action) = baseline.action() else { return baseline.number.unwrap() };
         let number = self.history(project).next_number();
-        self.save(project, number, action, State::Succeeded, &baseline.contents);
+        self.save(project, number, action, ReleaseState::Succeeded, &baseline.contents);
         number
     }
 
@@ -183,12 +183,13 @@ impl World {
     fn roll_back(
         &mut self,
         command: &mut Command,
-        change: &Change,
-        to: (u32, &Contents),
-        before: (Live, &History),
+        change: &PlannedRelease,
+        to: (u32, &ReleaseSpec),
+        before: (LiveState, &History),
     ) -> Result<()> {
         let (project, now, n_runs) = (command.project, self.cluster.inventory(), self.cluster.job_runs.len());
-        let mut rollback = Rollback::of(to, &change.wanted, before, Live { cluster: &now, ..before.0 }, Ca::Absent);
+        let mut rollback =
+            Rollback::of(to, &change.wanted, before, LiveState { cluster: &now, ..before.0 }, Ca::Absent);
         (self.tamper)(&mut rollback.plan);
         ensure!(rollback.plan.deletions().all(|object| kind(object) != object::CLAIM), "the rollback deletes a claim");
         self.perform(command, &rollback.plan.steps).map_err(|why| anyhow::anyhow!("the rollback failed: {why}"))?;
@@ -197,14 +198,14 @@ impl World {
         };
         assert!(!self.cluster.job_runs[n_runs..].iter().any(is_one_off), "the rollback ran a migration");
         let failed = self.history(project).next_number() - 1;
-        self.save(project, failed, Action::Deploy, State::RolledBack, &Contents::default());
+        self.save(project, failed, Action::Deploy, ReleaseState::RolledBack, &ReleaseSpec::default());
         self.save_baseline(project, &rollback.baseline);
         bail!("{}", rollback.report(failed).join("\n"))
     }
 
     fn release(&mut self, command: &mut Command) -> Result<()> {
         let (project, before) = (command.project, self.cluster.inventory());
-        let (live, history) = (Live { project, namespace: project, cluster: &before }, self.history(project));
+        let (live, history) = (LiveState { project, namespace: project, cluster: &before }, self.history(project));
         let change = self.prepare(command, live, &history)?;
         command.outcome.output =
             if change.plan.is_empty() { "No changes.".into() } else { change.plan.lines().join("\n") };
@@ -214,20 +215,21 @@ impl World {
         let steps = &change.plan.steps;
         let commit = steps.iter().position(|step| matches!(step, Step::Commit)).unwrap();
         let end = command.run.killed_at.map_or(steps.len(), |share| steps.len() * share as usize / 100);
-        let baseline = Baseline::before(&history, &change.wanted, live)
+        let baseline = RollbackTarget::before(&history, &change.wanted, live)
             .map(|baseline| (self.save_baseline(project, &baseline), baseline.contents));
         let (number, mut contents) = (self.history(project).next_number(), change.wanted.contents.clone());
-        self.save(project, number, Action::Deploy, State::Pending, &contents);
+        self.save(project, number, Action::Deploy, ReleaseState::Pending, &contents);
         if let Err(why) = self.perform(command, &steps[..commit.min(end)]) {
-            self.save(project, number, Action::Deploy, State::Failed, &contents);
+            self.save(project, number, Action::Deploy, ReleaseState::Failed, &contents);
             command.outcome.output += &format!("\n{why}");
             ensure!(!command.has("--no-rollback"), "it stays");
             let Some((number, contents)) = baseline else { bail!("it stays") };
             return self.roll_back(command, &change, (number, &contents), (live, &history));
         }
         ensure!(end > commit, "killed");
-        contents.lasting_jobs = baseline::lasting_jobs(&contents, Live { cluster: &self.cluster.inventory(), ..live });
-        self.save(project, number, Action::Deploy, State::Succeeded, &contents);
+        contents.lasting_jobs =
+            baseline::lasting_jobs(&contents, LiveState { cluster: &self.cluster.inventory(), ..live });
+        self.save(project, number, Action::Deploy, ReleaseState::Succeeded, &contents);
         self.perform(command, &steps[commit..end]).map_err(anyhow::Error::msg)?;
         // The history is bounded, as `retention` does it.
         for number in crate::retention::surplus(&self.history(project), 2) {
