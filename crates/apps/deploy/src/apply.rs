@@ -1,5 +1,6 @@
 //! Performs the steps of a plan.
 
+use crate::kind::Kind;
 use crate::lock::Lock;
 use crate::object::{self, is_workload, kind, name, path, subject};
 use crate::plan::{Awaited, Step, Write};
@@ -12,8 +13,8 @@ use cli_support::text::printable;
 use cli_support::{eprintln, println};
 use compose::release::{STEADY_SECONDS, VERSION};
 use http::{Method, StatusCode};
+use inventory::Inventory;
 use inventory::volume::Volume;
-use inventory::{Inventory, resource};
 use objects::compose::Condition;
 use objects::views::{Pod, Workload};
 use objects::{Value, ValueExt, json};
@@ -106,9 +107,9 @@ pub(crate) async fn pause(started: Instant) {
 
 impl Executor<'_> {
     /// A kind that cannot be listed stays unknown.
-    pub(crate) async fn read(&self, kinds: &[&str]) -> Inventory {
+    pub(crate) async fn read(&self, kinds: &[Kind]) -> Inventory {
         let mut cluster = Inventory::default();
-        cluster.try_load(&self.project.cluster.rest, kinds, &self.project.namespace).await;
+        cluster.try_load(&self.project.cluster.rest, &crate::kind::names(kinds), &self.project.namespace).await;
         cluster
     }
 
@@ -120,7 +121,7 @@ impl Executor<'_> {
             let present = rest.get(&path(object)).await?;
             let (method, path) = match present {
                 Some(_) => (Method::PUT, path(object)),
-                None => (Method::POST, resource(kind(object)).path(&self.project.namespace, "")),
+                None => (Method::POST, kind(object).resource().path(&self.project.namespace, "")),
             };
             anyhow::Ok((
                 rest.send(method, &path, JSON, write.body(present.as_ref()).to_string().into()).await?,
@@ -163,11 +164,12 @@ impl Executor<'_> {
         }
         let grace = view.spec().template().spec().termination_grace_period_seconds().unwrap_or(0);
         let limit = Duration::from_secs(grace.try_into().unwrap_or(0)).saturating_add(STOP_MARGIN);
-        let controller = if kind(workload) == "Deployment" { "ReplicaSet" } else { kind(workload) };
-        let is_own =
-            |pod: &Value| Pod::of(pod).metadata().owner_references().iter().any(|owner| owner.kind() == controller);
+        let controller = if kind(workload) == Kind::Deployment { Kind::ReplicaSet } else { kind(workload) };
+        let is_own = |pod: &Value| {
+            Pod::of(pod).metadata().owner_references().iter().any(|owner| Kind::named(owner.kind()) == controller)
+        };
         while started.elapsed() < limit {
-            let cluster = self.read(&["Pod"]).await;
+            let cluster = self.read(&[Kind::Pod]).await;
             if cluster.knows("Pod", &self.project.namespace)
                 && !self.project.live(&cluster).pods(name(workload)).any(is_own)
             {
@@ -234,9 +236,9 @@ impl Executor<'_> {
         let (mut watches, mut printed) = (Vec::from_iter(awaited.iter().map(watch)), BTreeSet::new());
         let mut kinds = Vec::from_iter(awaited.iter().map(|one| kind(&one.object)));
         kinds.extend(if awaited.iter().any(|one| is_workload(&one.object)) {
-            ["Pod", "Event"]
+            [Kind::Pod, Kind::Event]
         } else {
-            ["Secret", "Event"]
+            [Kind::Secret, Kind::Event]
         });
         loop {
             let cluster = self.read(&kinds).await;
@@ -270,7 +272,7 @@ impl Executor<'_> {
         let started = Instant::now();
         while started.elapsed() < 2 * SETTLE {
             pause(started).await;
-            let cluster = self.read(&["Ingress", "Event"]).await;
+            let cluster = self.read(&[Kind::Ingress, Kind::Event]).await;
             for present in ingresses.iter().filter_map(|ingress| self.project.live(&cluster).counterpart(ingress)) {
                 if let Some(why) = hosts::event(present, "HostnameConflict", &cluster) {
                     self.delete(present).await?;
@@ -285,7 +287,7 @@ impl Executor<'_> {
     pub(crate) async fn drain(&self, workloads: &[Value], until_gone: bool) {
         let (started, limit) = (Instant::now(), if until_gone { self.timeout } else { DETACHED_AFTER });
         while started.elapsed() < limit {
-            let cluster = self.read(&["Pod"]).await;
+            let cluster = self.read(&[Kind::Pod]).await;
             let has_old_pod = |workload: &Value| {
                 let is_old =
                     |pod: &&Value| object::is_deleted(pod) || pod.annotation(VERSION) != object::version(workload);

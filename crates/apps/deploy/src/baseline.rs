@@ -4,6 +4,7 @@
 //! version can have converted the data, which the older one would then misread.
 
 use crate::hosts::Remembered;
+use crate::kind::Kind;
 use crate::merge;
 use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_job, is_workload, kind, name, version};
 use crate::plan::is_imported;
@@ -87,7 +88,7 @@ fn successor<'a>(old: &Value, contents: &ReleaseSpec, live: LiveState<'a>) -> Op
             && (is_job(old) || !is_job(new));
         name(new) == name(old) || is_renamed
     };
-    live.own(&compose::WORKLOADS)
+    live.own(&object::WORKLOADS)
         .filter(replaces)
         .find(|new| object::stops_first(new) && object::share_data(old, new) && has_run(new, live))
 }
@@ -95,7 +96,7 @@ fn successor<'a>(old: &Value, contents: &ReleaseSpec, live: LiveState<'a>) -> Op
 /// The old Services reach the new pods, whose name can differ.
 fn replace(contents: &mut ReleaseSpec, old: &Value, new: &Value, live: LiveState) {
     contents.objects.retain(|object| !object::is_same(object, old));
-    for service in contents.objects.iter_mut().filter(|object| kind(object) == "Service") {
+    for service in contents.objects.iter_mut().filter(|object| kind(object) == Kind::Service) {
         if Service::of(service).spec().selector().get(compose::NAME) == Some(name(old)) {
             Service::edit(service).spec().selector().insert(compose::NAME, name(new));
             Object::edit(service)
@@ -105,7 +106,7 @@ fn replace(contents: &mut ReleaseSpec, old: &Value, new: &Value, live: LiveState
         }
     }
     let own_name = live
-        .get("Service", name(new))
+        .get(Kind::Service, name(new))
         .filter(|service| contents.objects.iter().all(|other| !object::is_same(other, service)));
     contents.objects.extend(own_name.into_iter().chain([new]).map(merge::applied));
     contents.lasting_jobs.extend(is_job(new).then(|| name(new).to_string()));
@@ -148,11 +149,12 @@ impl RollbackTarget {
         if !baseline.held.is_empty() {
             // The live policies admit both versions.
             let names = BTreeSet::from_iter(baseline.contents.workloads().map(|one| name(one).to_string()));
-            let policies = Vec::from_iter(live.own(&["NetworkPolicy"]).filter(|policy| names.contains(name(policy))));
+            let policies =
+                Vec::from_iter(live.own(&[Kind::NetworkPolicy]).filter(|policy| names.contains(name(policy))));
             let is_replaced = |object: &Value| {
                 !names.contains(name(object)) || policies.iter().any(|policy| name(policy) == name(object))
             };
-            baseline.contents.objects.retain(|object| kind(object) != "NetworkPolicy" || !is_replaced(object));
+            baseline.contents.objects.retain(|object| kind(object) != Kind::NetworkPolicy || !is_replaced(object));
             baseline.contents.objects.extend(policies.into_iter().map(merge::applied));
         }
         baseline
@@ -171,7 +173,7 @@ impl RollbackTarget {
                 || wanted.contents.objects.iter().any(has_name)
                 || wanted.proxies.iter().any(|proxy| name(object).trim_end_matches("-published") == proxy)
         };
-        let present = REMOVED_KINDS.iter().flat_map(|kind| live.cluster.all(kind, live.namespace));
+        let present = live.all(&REMOVED_KINDS);
         let present =
             Vec::from_iter(present.filter(|object| live.is_own(object) || (is_imported(object) && is_taken(object))));
         let workloads = Vec::from_iter(present.iter().filter(|object| is_workload(object)));
@@ -228,5 +230,5 @@ pub(crate) fn migrations(contents: &ReleaseSpec, live: LiveState) -> Vec<String>
         (is_one_off && (is_complete || has_run(job, live)))
             .then(|| format!("{} {state}, and the rollback does not undo its changes.", name(job)))
     };
-    live.own(&["Job"]).filter(is_other).filter_map(describe).collect()
+    live.own(&[Kind::Job]).filter(is_other).filter_map(describe).collect()
 }

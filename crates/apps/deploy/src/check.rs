@@ -1,13 +1,13 @@
 //! Asks the cluster whether a plan can work, before its first write.
 
-use crate::object::{self, CLAIM, LiveState, is_workload, kind, name, subject};
+use crate::kind::Kind;
+use crate::object::{self, LiveState, is_workload, kind, name, subject};
 use crate::plan::{Plan, Write};
 use crate::project::Project;
 use anyhow::{Result, anyhow};
 use cli_support::progress::Progress;
 use cli_support::rest::{self, JSON};
 use http::{Method, StatusCode, header};
-use inventory::resource;
 use objects::views::{Object, Pod, Workload};
 use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
@@ -47,7 +47,7 @@ fn namespace<'a>(live: LiveState<'a>) -> &'a str {
 pub(crate) fn pod_of(workload: &Value) -> Value {
     let (template, owner) = (Workload::of(workload).spec().template(), Object::of(workload));
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": template.metadata(), "spec": template.spec()});
-    let kind = if owner.kind() == "Deployment" { "ReplicaSet" } else { owner.kind() };
+    let kind = if kind(workload) == Kind::Deployment { "ReplicaSet" } else { owner.kind() };
     Pod::edit(&mut pod).metadata().name().set(format!("{}-trial", owner.name()));
     let reference = json!({"apiVersion": owner.api_version(), "kind": kind, "name": owner.name(), "uid": "trial", "controller": true});
     Pod::edit(&mut pod).metadata().owner_references().set(vec![reference]);
@@ -83,7 +83,7 @@ impl Checker<'_> {
     }
 
     async fn dry_run(&mut self, write: &Write) -> Result<()> {
-        let (mut body, resource) = (self.body(write), resource(kind(&write.object)));
+        let (mut body, resource) = (self.body(write), kind(&write.object).resource());
         Object::edit(&mut body).metadata().namespace().set(namespace(self.live));
         Object::edit(&mut body).metadata().resource_version().remove();
         let (method, name) = if write.is_new { (Method::POST, "") } else { (Method::PUT, name(&write.object)) };
@@ -119,7 +119,7 @@ impl Checker<'_> {
     /// The pods of all changed workloads, in place of their old ones. Returns the placements.
     async fn room(&mut self, workloads: &[&Write]) -> Vec<Placement> {
         let claims = Vec::from_iter(
-            self.plan.writes().filter(|write| kind(&write.object) == CLAIM).map(|write| write.object.clone()),
+            self.plan.writes().filter(|write| kind(&write.object) == Kind::Claim).map(|write| write.object.clone()),
         );
         let mut objects = claims.clone();
         let before_commit = self.plan.steps.iter().take_while(|step| !matches!(step, crate::plan::Step::Commit));
@@ -145,7 +145,7 @@ impl Checker<'_> {
             let mut pod = pod_of(&self.body(write));
             Pod::edit(&mut pod).metadata().owner_references().remove();
             let mut what = "the new version, which starts before the old one stops,";
-            if kind(&write.object) == "DaemonSet" {
+            if kind(&write.object) == Kind::DaemonSet {
                 Pod::edit(&mut pod).spec().affinity().pod_anti_affinity().remove();
                 what = "one more pod";
             }
@@ -158,10 +158,10 @@ impl Checker<'_> {
 
     fn needs_extra_room(&self, write: &Write) -> bool {
         // The masters do not predict the pods of a DaemonSet, so one pod stands for them.
-        if kind(&write.object) == "DaemonSet" {
+        if kind(&write.object) == Kind::DaemonSet {
             return write.is_new || write.lines.iter().any(|line| line.contains(".resources"));
         }
-        let old = self.live.counterpart(&write.object).filter(|old| kind(old) == "Deployment" && !write.is_new);
+        let old = self.live.counterpart(&write.object).filter(|old| kind(old) == Kind::Deployment && !write.is_new);
         let is_rolling = |old: &Value| {
             !object::stops_first(old)
                 && !object::stops_first(&write.object)

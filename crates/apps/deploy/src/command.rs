@@ -3,6 +3,7 @@
 use crate::args::Args;
 use crate::check::Findings;
 use crate::images::Images;
+use crate::kind::Kind;
 use crate::object::{self, LiveState, subject};
 use crate::origin::Origin;
 use crate::plan::{Mode, Plan};
@@ -220,7 +221,7 @@ fn read_request(
 fn print_notes(rendered: &RenderOutput, plan: &Plan, hide: impl Fn(&str) -> String) {
     let changes_routes =
         |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
-    if plan.writes().filter(changes_routes).any(|write| object::kind(&write.object) == "Ingress") {
+    if plan.writes().filter(changes_routes).any(|write| object::kind(&write.object) == Kind::Ingress) {
         rendered.route_notes.iter().for_each(|note| eprintln!("{}", printable(note)));
     }
     let changed = BTreeSet::from_iter(plan.writes().map(|write| subject(&write.object)));
@@ -320,7 +321,7 @@ async fn build<'a>(
     builds.retain(|build| !build.users.is_disjoint(&request.selected));
     project.require_rights(!builds.is_empty()).await?;
     if !args.allowed.take_over
-        && first.live().own(&compose::WORKLOADS).count() > 0
+        && first.live().own(&object::WORKLOADS).count() > 0
         && let Some(why) = guards::foreign(&first.history, &request.origin)
     {
         bail!("{why}");

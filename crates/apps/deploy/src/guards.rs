@@ -2,6 +2,7 @@
 
 use crate::args::Allowed;
 use crate::hosts;
+use crate::kind::Kind;
 use crate::object::{self, FILE, LiveState, is_workload, kind, name, subject};
 use crate::origin::{Origin, Relation};
 use crate::plan::Plan;
@@ -52,7 +53,7 @@ pub(crate) fn uninspected(history: &History, live: LiveState) -> Option<String> 
     if !history.0.is_empty() {
         return None;
     }
-    let mut workloads = live.own(&compose::WORKLOADS);
+    let mut workloads = live.own(&object::WORKLOADS);
     let stock = workloads.find(|workload| !objects::images::is_built_in(object::image(workload)))?;
     Some(format!(
         "{} can have data that is in no volume of the project; run `balsa deploy` once, which checks that, or pass --erase-data",
@@ -85,7 +86,7 @@ pub(crate) fn unfinished(wanted: &DesiredState, history: &History, live: LiveSta
     let (open, last) = (history.intended().filter(|release| release.is_unfinished())?, history.succeeded().next()?);
     let has_changed =
         |one: &&Value| last.contents.workload(name(one)).map(object::version) != Some(object::version(one));
-    let changed = live.own(&compose::WORKLOADS).filter(|one| wanted.untouched.contains(name(one))).find(has_changed)?;
+    let changed = live.own(&object::WORKLOADS).filter(|one| wanted.untouched.contains(name(one))).find(has_changed)?;
     Some(format!(
         "release {} is not complete, and has changed {}; deploy that too, or run `balsa app rollback`",
         open.number,
@@ -113,7 +114,7 @@ pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed:
 /// An Ingress must not lead to a service that is not deployed in this run and lacks its backend.
 pub(crate) fn backends(plan: &Plan, wanted: &DesiredState) -> Vec<String> {
     let mut obstacles = Vec::new();
-    for write in plan.writes().filter(|write| kind(&write.object) == "Ingress") {
+    for write in plan.writes().filter(|write| kind(&write.object) == Kind::Ingress) {
         let changes_route = write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
         for workload in
             hosts::workloads(&write.object).into_iter().filter(|name| changes_route && wanted.untouched.contains(*name))
@@ -153,8 +154,8 @@ pub(crate) fn other_project(
     live: LiveState,
     allowed: Allowed,
 ) -> Option<String> {
-    let present = Vec::from_iter(live.own(&compose::WORKLOADS));
-    let has_data = live.own(&[object::CLAIM]).next().is_some();
+    let present = Vec::from_iter(live.own(&object::WORKLOADS));
+    let has_data = live.own(&[Kind::Claim]).next().is_some();
     if allowed.take_over || plan.is_empty() || (present.is_empty() && !has_data) {
         return None;
     }
@@ -194,7 +195,7 @@ pub(crate) fn other_project(
             "the project of this name was deployed from {place}, with {services}, which these files lack; {remedy}"
         ));
     }
-    let served = Vec::from_iter(live.own(&["Ingress"]).map(name));
+    let served = Vec::from_iter(live.own(&[Kind::Ingress]).map(name));
     let names_a_served_host =
         source.hosts.added.iter().chain(&source.hosts.removed).any(|host| served.contains(&host.name.as_str()));
     if served.is_empty() || source.hosts.added.is_empty() || names_a_served_host {

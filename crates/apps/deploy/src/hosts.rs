@@ -1,5 +1,6 @@
 //! The hosts of a project, the Ingress of each, and the state of its certificate. Pure.
 
+use crate::kind::Kind;
 use crate::merge::is_own_annotation;
 use crate::object::{self, LiveState, PROJECT};
 use crate::release::{Action, History};
@@ -72,8 +73,9 @@ impl Remembered {
 
 /// The hosts that are served, and those of a release that has not created them yet or has taken the project down.
 pub(crate) fn remembered(live: LiveState, history: &History) -> Vec<Remembered> {
-    let mut all =
-        BTreeMap::from_iter(live.own(&["Ingress"]).filter_map(Remembered::of).map(|host| (host.name.clone(), host)));
+    let mut all = BTreeMap::from_iter(
+        live.own(&[Kind::Ingress]).filter_map(Remembered::of).map(|host| (host.name.clone(), host)),
+    );
     let intended = history.intended().filter(|release| release.is_unfinished() || release.action == Action::Down);
     for host in intended.into_iter().flat_map(|release| &release.contents.hosts) {
         let annotations = all.get(&host.name).map_or(&host.annotations, |served| &served.annotations).clone();

@@ -13,6 +13,7 @@ mod command;
 mod guards;
 mod hosts;
 mod images;
+mod kind;
 mod lock;
 mod merge;
 mod nodes;

@@ -3,7 +3,8 @@
 //! As with `kubectl apply`, each object records what was last applied. A field that is no longer wanted is removed only if it
 //! was applied.
 
-use crate::object::{CLAIM, is_job, is_workload, kind, version};
+use crate::kind::Kind;
+use crate::object::{is_job, is_workload, kind, version};
 use compose::release::VERSION;
 use inventory::target::DIGEST;
 use objects::views::{Container, Job, Object, Service, ServicePort, Workload};
@@ -27,7 +28,7 @@ const OWN_PREFIXES: [&str; 5] = [
 /// As the API would store it, apart from defaults.
 fn normalized(object: &Value) -> Value {
     let mut object = object.clone();
-    if let Some(kind) = registry::by_kind_name(kind(&object)) {
+    if let Some(kind) = registry::by_kind_name(kind(&object).as_str()) {
         objects::schema::schemas().normalize(kind.schema, &mut object);
     }
     object
@@ -50,7 +51,7 @@ fn inferred(live: &Value) -> Value {
         json!({"namespace": object.namespace(), "name": object.name(), "annotations": Value::from_iter(own)});
     let mut applied =
         json!({"apiVersion": object.api_version(), "kind": object.kind(), "metadata": metadata, "spec": object.spec()});
-    if object.kind() == "Service" {
+    if kind(live) == Kind::Service {
         let spec = Service::of(live).spec();
         let mut ports = spec.ports().to_vec();
         ports.iter_mut().for_each(|port| ServicePort::edit(port).node_port().remove());
@@ -154,7 +155,7 @@ pub(crate) fn body(wanted: &Value, live: Option<&Value>) -> Value {
     let mut body = match live {
         None => wanted.clone(),
         // The size of a claim is its user's.
-        Some(live) if kind(live) == CLAIM => {
+        Some(live) if kind(live) == Kind::Claim => {
             let mut base = Value::Null;
             if live.annotation(compose::SCHEDULED_BY_FILE).is_some() {
                 base = json!({"metadata": {"annotations": {compose::SCHEDULED_BY_FILE: "", objects::volumes::backup::SCHEDULE: ""}}});
@@ -164,13 +165,13 @@ pub(crate) fn body(wanted: &Value, live: Option<&Value>) -> Value {
         Some(live) => {
             let base = applied(live);
             let mut body = three_way("", &base, &wanted, live);
-            if kind(live) == "Deployment" {
+            if kind(live) == Kind::Deployment {
                 Workload::edit(&mut body).spec().replicas().set_or_remove(replicas(&base, &wanted, live));
             }
             body
         }
     };
-    if !["Secret", CLAIM, "Namespace"].contains(&kind(&wanted)) {
+    if ![Kind::Secret, Kind::Claim, Kind::Namespace].contains(&kind(&wanted)) {
         Object::edit(&mut body).metadata().annotations().insert(APPLIED, wanted.to_string());
     }
     // An import and Balsa 0.5 change only the objects that have this annotation.
@@ -213,7 +214,7 @@ fn add_differences(path: &str, old: &Value, new: &Value, lines: &mut Vec<String>
 /// One line for each field that a write would change. `None` if no write is needed.
 pub(crate) fn changes(wanted: &Value, live: &Value) -> Option<Vec<String>> {
     let [mut old, mut new] = [live.clone(), body(wanted, Some(live))];
-    if let Some(kind) = registry::by_kind_name(kind(live)) {
+    if let Some(kind) = registry::by_kind_name(kind(live).as_str()) {
         (kind.default)(&mut old);
         (kind.default)(&mut new);
     }
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn a_backup_schedule_is_removed_only_if_the_file_had_set_it() {
         use objects::volumes::backup::SCHEDULE;
-        let claim = |annotations: Value| json!({"apiVersion": "v1", "kind": CLAIM, "metadata": {"name": "data", "annotations": annotations}});
+        let claim = |annotations: Value| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "annotations": annotations}});
         let wanted = claim(json!({"other": "x"}));
         let of_file = body(&claim(json!({"other": "x", SCHEDULE: "never", compose::SCHEDULED_BY_FILE: "true"})), None);
         assert!(changes(&wanted, &of_file).is_some());

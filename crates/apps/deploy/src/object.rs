@@ -1,9 +1,9 @@
 //! Reads the objects of a project. Pure.
 
-use compose::WORKLOADS;
+use crate::kind::Kind;
 use compose::release::{SERVICE, VERSION, is_exclusive};
 use inventory::entry::Entry;
-use inventory::{Inventory, pods, resource};
+use inventory::{Inventory, pods};
 use objects::views::{Object, Pod, Service, ServiceType, Workload};
 use objects::{Value, ValueExt, registry};
 use std::collections::BTreeSet;
@@ -13,8 +13,10 @@ pub(crate) const PROJECT: &str = inventory::target::PROJECT;
 /// On a workload: the names of its files, between slashes. All files of a directory have the same project name by default.
 pub(crate) const FILE: &str = "deploy.balsa.dev/file";
 /// The kinds that are deleted with their service. Claims stay, and Secrets stay while a release or a revision uses them.
-pub(crate) const REMOVED_KINDS: [&str; 6] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "NetworkPolicy"];
-pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
+pub(crate) const REMOVED_KINDS: [Kind; 6] =
+    [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::DaemonSet, Kind::Job, Kind::NetworkPolicy];
+/// The kinds that a service can become.
+pub(crate) const WORKLOADS: [Kind; 3] = [Kind::Deployment, Kind::DaemonSet, Kind::Job];
 
 /// A project, and what is known of its cluster.
 #[derive(Clone, Copy)]
@@ -25,8 +27,13 @@ pub(crate) struct LiveState<'a> {
 }
 
 impl<'a> LiveState<'a> {
-    pub(crate) fn get(self, kind: &str, name: &str) -> Option<&'a Value> {
-        self.cluster.get(kind, self.namespace, name)
+    pub(crate) fn get(self, kind: Kind, name: &str) -> Option<&'a Value> {
+        self.cluster.get(kind.as_str(), self.namespace, name)
+    }
+
+    /// In the project's namespace, also those of others.
+    pub(crate) fn all(self, kinds: &'a [Kind]) -> impl Iterator<Item = &'a Value> {
+        kinds.iter().flat_map(move |kind| self.cluster.all(kind.as_str(), self.namespace))
     }
 
     /// The object of the same kind and name.
@@ -38,8 +45,8 @@ impl<'a> LiveState<'a> {
         object.annotation(PROJECT) == Some(self.project)
     }
 
-    pub(crate) fn own(self, kinds: &'a [&'a str]) -> impl Iterator<Item = &'a Value> {
-        kinds.iter().flat_map(move |kind| self.cluster.all(kind, self.namespace)).filter(move |one| self.is_own(one))
+    pub(crate) fn own(self, kinds: &'a [Kind]) -> impl Iterator<Item = &'a Value> {
+        self.all(kinds).filter(move |one| self.is_own(one))
     }
 
     /// Of any kind.
@@ -53,8 +60,8 @@ impl<'a> LiveState<'a> {
     }
 }
 
-pub(crate) fn kind(object: &Value) -> &str {
-    Object::of(object).kind()
+pub(crate) fn kind(object: &Value) -> Kind {
+    Kind::named(Object::of(object).kind())
 }
 
 pub(crate) fn name(object: &Value) -> &str {
@@ -67,12 +74,13 @@ pub(crate) fn is_same(a: &Value, b: &Value) -> bool {
 
 /// Such as `Deployment shop/web`.
 pub(crate) fn subject(object: &Value) -> String {
-    let (kind, namespace, name) = (kind(object).into(), Object::of(object).namespace().into(), name(object).into());
+    let object = Object::of(object);
+    let [kind, namespace, name] = [object.kind(), object.namespace(), object.name()].map(String::from);
     Entry { kind, namespace, name, ..Entry::of(Value::Null) }.subject()
 }
 
 pub(crate) fn path(object: &Value) -> String {
-    resource(kind(object)).path(Object::of(object).namespace(), name(object))
+    kind(object).resource().path(Object::of(object).namespace(), name(object))
 }
 
 /// The workload of the service that an object belongs to.
@@ -85,12 +93,12 @@ pub(crate) fn is_workload(object: &Value) -> bool {
 }
 
 pub(crate) fn is_job(object: &Value) -> bool {
-    kind(object) == "Job"
+    kind(object) == Kind::Job
 }
 
 /// Whether an object receives traffic from outside.
 pub(crate) fn is_entrance(object: &Value) -> bool {
-    kind(object) == "Ingress" || Service::of(object).spec().type_() == ServiceType::LoadBalancer
+    kind(object) == Kind::Ingress || Service::of(object).spec().type_() == ServiceType::LoadBalancer
 }
 
 pub(crate) fn is_deleted(object: &Value) -> bool {

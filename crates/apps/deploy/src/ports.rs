@@ -2,6 +2,7 @@
 //!
 //! A user who cannot list the objects of other namespaces learns of a conflict only from the rollout.
 
+use crate::kind::Kind;
 use crate::object::{self, LiveState, is_entrance, kind, name, subject};
 use crate::render::DesiredState;
 use objects::Value;
@@ -25,7 +26,7 @@ fn ports(service: &Value) -> BTreeSet<(i64, &str)> {
 }
 
 fn is_published(object: &Value) -> bool {
-    kind(object) == "Service" && is_entrance(object)
+    kind(object) == Kind::Service && is_entrance(object)
 }
 
 fn is_proxy_port((number, protocol): (i64, &str)) -> bool {
@@ -58,7 +59,8 @@ pub(crate) fn conflicts(wanted: &DesiredState, live: LiveState, pool: Pool) -> V
     };
     let is_served = |one: &&Value| !object::addresses(one).is_empty();
     let ingresses = Vec::from_iter(live.cluster.of_kinds(&["Ingress"]).filter(is_other).filter(is_served));
-    let new_hosts = Vec::from_iter(own.iter().filter(|one| kind(one) == "Ingress" && live.counterpart(one).is_none()));
+    let new_hosts =
+        Vec::from_iter(own.iter().filter(|one| kind(one) == Kind::Ingress && live.counterpart(one).is_none()));
     let mut conflicts = Vec::from_iter(new_hosts.iter().filter_map(|ingress| host_conflict(ingress, &ingresses)));
     if pool != Pool::Absent {
         return conflicts;
@@ -75,9 +77,10 @@ pub(crate) fn conflicts(wanted: &DesiredState, live: LiveState, pool: Pool) -> V
             subject(ingress)
         ));
     }
-    let held =
-        BTreeSet::from_iter(live.own(&["Service"]).filter(|one| is_published(one)).filter(is_served).flat_map(ports));
-    let has_sites = !ingresses.is_empty() || own.iter().any(|one| kind(one) == "Ingress");
+    let held = BTreeSet::from_iter(
+        live.own(&[Kind::Service]).filter(|one| is_published(one)).filter(is_served).flat_map(ports),
+    );
+    let has_sites = !ingresses.is_empty() || own.iter().any(|one| kind(one) == Kind::Ingress);
     for service in own.iter().filter(|one| is_published(one)) {
         for port @ (number, protocol) in ports(service) {
             let (user, remedy) = match holders.insert(port, service) {

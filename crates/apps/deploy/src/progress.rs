@@ -1,6 +1,7 @@
 //! Decides whether the version that was written works. Pure.
 
 use crate::hosts;
+use crate::kind::Kind;
 use crate::object::{self, has_condition, is_job, kind, name, version};
 use compose::release::VERSION;
 use inventory::causes::{self, State};
@@ -68,7 +69,7 @@ fn of_workload(present: &Value, needed: Condition, cluster: &Inventory) -> Progr
     let unready =
         worst.filter(|pod| !has_condition(pod, "Ready") && Pod::of(pod).status().phase() != PodPhase::Succeeded);
     // A DaemonSet keeps its pod on a lost node, and does not count that.
-    let is_counted = kind(present) != "DaemonSet" || !is_available || count(status.desired_number_scheduled()) == 0;
+    let is_counted = kind(present) != Kind::DaemonSet || !is_available || count(status.desired_number_scheduled()) == 0;
     let unready = if is_counted { unready } else { None };
     match (causes::of(present, cluster), unready) {
         (Some((State::Failed, _)), Some(pod)) => Progress::Failed(cause(pod, cluster)),
@@ -99,9 +100,9 @@ fn of_entrance(present: &Value, cluster: &Inventory) -> Progress {
 /// A Job's `Ready` means that it runs or has completed.
 pub(crate) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Progress {
     let namespace = Object::of(wanted).namespace();
-    let is_known =
-        cluster.knows(kind(wanted), namespace) && (object::is_entrance(wanted) || cluster.knows("Pod", namespace));
-    match cluster.get(kind(wanted), namespace, name(wanted)) {
+    let is_known = cluster.knows(kind(wanted).as_str(), namespace)
+        && (object::is_entrance(wanted) || cluster.knows("Pod", namespace));
+    match cluster.get(kind(wanted).as_str(), namespace, name(wanted)) {
         _ if !is_known => Progress::Waiting("it cannot be read".into()),
         None => Progress::Failed("it was deleted".into()),
         Some(present) if object::is_entrance(wanted) => of_entrance(present, cluster),
@@ -130,10 +131,10 @@ mod tests {
     }
 
     fn progress(present: Value, pods: &[(&str, Value)]) -> Progress {
-        let wanted = workload(kind(&present), "new", Value::Null);
+        let wanted = workload(kind(&present).as_str(), "new", Value::Null);
         let pod = |(version, status): &(&str, Value)| json!({"kind": "Pod", "metadata": {"namespace": "n", "annotations": {VERSION: version}}, "status": status});
         let mut cluster = Inventory::from_iter(pods.iter().map(pod).chain([present]));
-        [kind(&wanted), "Pod"].iter().for_each(|kind| cluster.set_complete(kind, "n"));
+        [kind(&wanted).as_str(), "Pod"].iter().for_each(|kind| cluster.set_complete(kind, "n"));
         of(&wanted, Condition::Ready, &cluster)
     }
 

@@ -1,7 +1,9 @@
 //! Finds a project on this host and in its cluster, and reads its objects.
 
 use crate::hosts::Ca;
-use crate::object::{CLAIM, LiveState, PROJECT, REMOVED_KINDS};
+use crate::kind::{self, Kind};
+use crate::object;
+use crate::object::{LiveState, PROJECT, REMOVED_KINDS};
 use crate::ports::Pool;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
@@ -78,7 +80,8 @@ impl Cluster {
         if self.status(&format!("{}?limit=1", resource("Secret").path(namespace, ""))).await? == StatusCode::FORBIDDEN {
             return Ok(None);
         }
-        let (kinds, mut objects) = ([&compose::WORKLOADS[..], &[CLAIM, "Secret"]].concat(), Inventory::default());
+        let kinds = kind::names(&[&object::WORKLOADS[..], &[Kind::Claim, Kind::Secret]].concat());
+        let mut objects = Inventory::default();
         objects.load(&self.rest, &kinds, namespace).await?;
         Ok(Some(objects.of_kinds(&kinds).filter_map(|object| object.annotation(PROJECT)).map(String::from).collect()))
     }
@@ -144,9 +147,9 @@ impl Project {
         LiveState { project: &self.name, namespace: &self.namespace, cluster }
     }
 
-    pub(crate) async fn read(&self, kinds: &[&str]) -> Result<Inventory> {
+    pub(crate) async fn read(&self, kinds: &[Kind]) -> Result<Inventory> {
         let mut objects = Inventory::default();
-        objects.load(&self.cluster.rest, kinds, &self.namespace).await?;
+        objects.load(&self.cluster.rest, &kind::names(kinds), &self.namespace).await?;
         Ok(objects)
     }
 
@@ -160,7 +163,8 @@ impl Project {
         );
         let mut objects = Inventory::from_iter(own);
         objects.try_load(rest, &["Node", "IngressClass", "Service", "Ingress"], "").await;
-        objects.load(rest, &[&REMOVED_KINDS[..], &[CLAIM, "Pod", "Secret", "Event"]].concat(), namespace).await?;
+        let kinds = [&REMOVED_KINDS[..], &[Kind::Claim, Kind::Pod, Kind::Secret, Kind::Event]].concat();
+        objects.load(rest, &kind::names(&kinds), namespace).await?;
         objects.try_load(rest, &["ResourceQuota"], namespace).await;
         let ca = match self.cluster.setting(&objects::edge::key(), "acmeDirectory").await?.as_deref() {
             None => Ca::Unknown,

@@ -1,5 +1,6 @@
 //! Predicts whether the objects that a plan creates fit into the quotas. The masters predict that for its pods. Pure.
 
+use crate::kind::Kind;
 use crate::object::{LiveState, kind, name};
 use crate::plan::{Plan, Step};
 use objects::kinds::quota::{amounts_of, text, usage};
@@ -8,7 +9,7 @@ use objects::views::{Json, ResourceQuota};
 use objects::{Value, registry};
 
 fn usage_of(object: &Value) -> Resources {
-    registry::by_kind_name(kind(object)).map(|kind| usage(kind, Json::of(object))).unwrap_or_default()
+    registry::by_kind_name(kind(object).as_str()).map(|kind| usage(kind, Json::of(object))).unwrap_or_default()
 }
 
 /// The most that the plan needs at any step, beyond what is used now.
@@ -20,7 +21,7 @@ fn peak(plan: &Plan, record: &Value) -> Resources {
             Step::Write(write) if write.is_new && !write.is_transitional => {
                 needs::add(&mut now, &usage_of(&write.object))
             }
-            Step::Delete(object) if kind(object) != "Pod" => needs::subtract(&mut now, &usage_of(object)),
+            Step::Delete(object) if kind(object) != Kind::Pod => needs::subtract(&mut now, &usage_of(object)),
             _ => continue,
         }
         for (resource, amount) in &now {

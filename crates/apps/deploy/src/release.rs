@@ -1,6 +1,7 @@
 //! The record of a release, which is a Secret in the project's namespace, and the history of a project. Pure.
 
 use crate::hosts::Remembered;
+use crate::kind::Kind;
 use crate::object::{self, LiveState, PROJECT};
 use crate::origin::{Origin, Relation};
 use crate::variables::Variables;
@@ -167,7 +168,8 @@ impl History {
                 format!("cannot read the release in the Secret {name}; upgrade this command, or delete that Secret")
             })
         };
-        let mut all = live.own(&["Secret"]).filter(|secret| is_record(secret)).map(read).collect::<Result<Vec<_>>>()?;
+        let mut all =
+            live.own(&[Kind::Secret]).filter(|secret| is_record(secret)).map(read).collect::<Result<Vec<_>>>()?;
         all.sort_by_key(|release| release.number);
         Ok(History(all))
     }

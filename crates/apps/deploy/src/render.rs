@@ -1,8 +1,9 @@
 //! Turns a project's files and images into the objects of a release. Pure, apart from reading the mounted files.
 
 use crate::hosts::{self, Remembered};
+use crate::kind::Kind;
 use crate::merge;
-use crate::object::{self, CLAIM, FILE, LiveState, PROJECT, REMOVED_KINDS};
+use crate::object::{self, FILE, LiveState, PROJECT, REMOVED_KINDS};
 use crate::release::ReleaseSpec;
 use crate::variables::Variables;
 use anyhow::{Result, ensure};
@@ -165,7 +166,9 @@ impl RenderOutput {
                 self.warnings.extend(entry.limits.iter().map(|note| format!("{subject}: {note}")));
                 continue;
             };
-            if entry.kind == "Namespace" || object::owner(&object).is_some_and(|owner| untouched.contains(&owner)) {
+            if object::kind(&object) == Kind::Namespace
+                || object::owner(&object).is_some_and(|owner| untouched.contains(&owner))
+            {
                 continue;
             }
             self.limits.extend(entry.limits.into_iter().map(|note| (subject.clone(), note)));
@@ -174,13 +177,19 @@ impl RenderOutput {
                 Object::edit(&mut object).metadata().annotations().insert(FILE, input.model.file_names());
                 self.wanted.secrets.extend(input.variables.apply(&mut object));
             }
-            let list =
-                if entry.kind == "Secret" { &mut self.wanted.secrets } else { &mut self.wanted.contents.objects };
+            let list = if object::kind(&object) == Kind::Secret {
+                &mut self.wanted.secrets
+            } else {
+                &mut self.wanted.contents.objects
+            };
             list.push(object);
         }
         ensure!(errors.is_empty(), "the project cannot be deployed:\n  {}", errors.join("\n  "));
         let mounted = BTreeSet::from_iter(self.wanted.contents.workloads().flat_map(object::claims).map(String::from));
-        self.wanted.contents.objects.retain(|one| object::kind(one) != CLAIM || mounted.contains(object::name(one)));
+        self.wanted
+            .contents
+            .objects
+            .retain(|one| object::kind(one) != Kind::Claim || mounted.contains(object::name(one)));
         Ok(())
     }
 
@@ -193,7 +202,7 @@ impl RenderOutput {
             if objects.iter().all(|workload| !object::claims(workload).contains(claim.as_str())) {
                 continue;
             }
-            match (is_only_read(claim, objects), live.get(CLAIM, claim).is_some()) {
+            match (is_only_read(claim, objects), live.get(Kind::Claim, claim).is_some()) {
                 (true, false) => _ = self.large_directories.insert(written.clone(), path.clone()),
                 (true, true) => self.warnings.push(format!(
                     "{written} is mounted from the claim {claim}, which a deploy does not update; use `balsa volume copy`, or delete that claim"
@@ -244,7 +253,7 @@ pub(crate) fn render(input: &Input, live: LiveState) -> Result<RenderOutput> {
     // The service of such a host can be in a profile that is not enabled.
     let is_left_alone = |host: &&Host| {
         let is_as_written = input.known_hosts.iter().any(|known| known.written == host.written);
-        let served = live.get("Ingress", &host.name).map(hosts::workloads).unwrap_or_default();
+        let served = live.get(Kind::Ingress, &host.name).map(hosts::workloads).unwrap_or_default();
         is_as_written
             && !served.is_empty()
             && served.iter().all(|workload| rendered.wanted.untouched.contains(*workload))

@@ -2,6 +2,7 @@
 
 use crate::apply::Executor;
 use crate::images::tag;
+use crate::kind::Kind;
 use crate::object::{self, LiveState, name};
 use crate::release::{self, Action, History, Release, ReleaseSpec};
 use crate::warn;
@@ -35,7 +36,8 @@ pub(crate) fn obstacle(contents: &ReleaseSpec, live: LiveState, listed: &[Listed
     if let Some(image) = images.find(|image| find(image, listed).is_none_or(|found| found.copies == 0)) {
         return Some(format!("no reachable master has its image of {}", image.repository.name));
     }
-    let missing = contents.workloads().flat_map(object::secrets).find(|secret| live.get("Secret", secret).is_none())?;
+    let missing =
+        contents.workloads().flat_map(object::secrets).find(|secret| live.get(Kind::Secret, secret).is_none())?;
     Some(format!("its Secret {missing} was deleted"))
 }
 
@@ -66,12 +68,12 @@ fn unused_secrets<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> 
     let used = BTreeSet::from_iter(
         live.cluster.of_kinds(&pods::WORKLOADS).chain(&revisions).chain(recorded).flat_map(object::secrets),
     );
-    live.own(&["Secret"]).filter(|secret| !release::is_record(secret) && !used.contains(name(secret))).collect()
+    live.own(&[Kind::Secret]).filter(|secret| !release::is_record(secret) && !used.contains(name(secret))).collect()
 }
 
 /// The ReplicaSets and ControllerRevisions without pods whose versions no release has.
 fn old_revisions<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> {
-    let current = Vec::from_iter(live.own(&compose::WORKLOADS));
+    let current = Vec::from_iter(live.own(&object::WORKLOADS));
     let recorded = history.0.iter().flat_map(|release| release.contents.workloads());
     let versions = BTreeSet::from_iter(recorded.chain(current.iter().copied()).map(object::version));
     let is_owned = |revision: &&Value| {
@@ -79,7 +81,7 @@ fn old_revisions<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> {
         owners.any(|owner| current.iter().any(|workload| Object::of(workload).uid() == owner.uid()))
     };
     let is_old = |revision: &&Value| match object::kind(revision) {
-        "ReplicaSet" => {
+        Kind::ReplicaSet => {
             Workload::of(revision).spec().replicas() == Some(0) && !versions.contains(&object::version(revision))
         }
         _ => !versions.contains(&object::version(&as_workload(revision))),
@@ -88,7 +90,8 @@ fn old_revisions<'a>(history: &History, live: LiveState<'a>) -> Vec<&'a Value> {
 }
 
 async fn read(executor: &Executor<'_>) -> Result<inventory::Inventory> {
-    executor.project.read(&[&pods::WORKLOADS[..], &["ControllerRevision", "Secret"]].concat()).await
+    let kinds = [&pods::WORKLOADS.map(Kind::named)[..], &[Kind::ControllerRevision, Kind::Secret]].concat();
+    executor.project.read(&kinds).await
 }
 
 async fn remove_all(executor: &Executor<'_>, objects: Vec<&Value>) -> Result<()> {
@@ -109,7 +112,7 @@ pub(crate) async fn drop_releases(
     let (project, mut cluster) = (executor.project, read(executor).await?);
     let records = numbers
         .iter()
-        .filter_map(|number| project.live(&cluster).get("Secret", &release::secret_name(&project.name, *number)));
+        .filter_map(|number| project.live(&cluster).get(Kind::Secret, &release::secret_name(&project.name, *number)));
     remove_all(executor, records.collect()).await?;
     history.0.retain(|release| !numbers.contains(&release.number));
     if drops_revisions {

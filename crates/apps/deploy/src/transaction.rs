@@ -4,8 +4,9 @@ use crate::apply::Executor;
 use crate::args::Rollout;
 use crate::baseline::{self, RollbackTarget};
 use crate::check::{self, Findings};
+use crate::kind::Kind;
 use crate::lock::{Lock, Lost};
-use crate::object::{CLAIM, LiveState, path};
+use crate::object::{LiveState, path};
 use crate::origin::Origin;
 use crate::plan::{Plan, Step};
 use crate::project::{Project, Snapshot};
@@ -223,7 +224,7 @@ impl<'a> Transaction<'a> {
             return Err(anyhow!("{error:#}\n\n{}", lines.join("\n")));
         }
         release.contents.lasting_jobs =
-            baseline::lasting_jobs(&release.contents, self.project.live(&self.project.read(&["Job"]).await?));
+            baseline::lasting_jobs(&release.contents, self.project.live(&self.project.read(&[Kind::Job]).await?));
         let number = release.number;
         self.save(executor.lock, Release { state: ReleaseState::Succeeded, ..release }).await?;
         executor
@@ -256,7 +257,7 @@ impl<'a> Transaction<'a> {
     }
 
     async fn warn_of_lost_releases(&self) -> Result<()> {
-        let cluster = self.project.read(&["Secret", CLAIM]).await?;
+        let cluster = self.project.read(&[Kind::Secret, Kind::Claim]).await?;
         for (number, why) in retention::unrestorable(self.project, &self.history, self.project.live(&cluster)).await? {
             warn(&format!("release {number} cannot be restored, because {why}; `balsa app prune` drops it"));
         }

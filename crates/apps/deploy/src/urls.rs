@@ -2,6 +2,7 @@
 
 use crate::apply::{Executor, SETTLE, pause};
 use crate::hosts::{self, Ca};
+use crate::kind::Kind;
 use crate::object::{self, LiveState, addresses, is_entrance, kind, name};
 use crate::plan::{Plan, Write};
 use crate::{merge, warn};
@@ -14,7 +15,7 @@ use std::time::Instant;
 
 /// The URLs of one Service or Ingress.
 pub(crate) fn of(entrance: &Value, live: LiveState) -> Vec<String> {
-    if kind(entrance) == "Ingress" {
+    if kind(entrance) == Kind::Ingress {
         let is_secure = hosts::secret(name(entrance), live.namespace, live.cluster).is_some();
         return vec![format!("{}://{}", if is_secure { "https" } else { "http" }, name(entrance))];
     }
@@ -32,7 +33,7 @@ pub(crate) fn of(entrance: &Value, live: LiveState) -> Vec<String> {
 async fn secure(executor: &Executor<'_>, ingress: &Value, ca: Ca) -> Result<()> {
     let (started, host) = (Instant::now(), name(ingress));
     let cluster = loop {
-        let cluster = executor.read(&["Secret", "Event"]).await;
+        let cluster = executor.read(&[Kind::Secret, Kind::Event]).await;
         let event = |reason: &str| hosts::event(ingress, reason, &cluster).map(printable);
         let is_ordered = ingress.annotation(edge_config::acme::ANNOTATION).is_some();
         let failure = match (event("HostnameConflict"), event("CertificateFailed"), event("CertificateNotOrdered")) {
@@ -78,9 +79,10 @@ async fn secure(executor: &Executor<'_>, ingress: &Value, ca: Ca) -> Result<()> 
 
 /// Prints the URLs, with those of hosts last.
 pub(crate) async fn finish(executor: &Executor<'_>, plan: &Plan, ca: Ca) -> Result<()> {
-    let (project, kinds) = (executor.project, ["Service", "Ingress", "Secret"]);
+    let project = executor.project;
+    let kinds = [Kind::Service, Kind::Ingress, Kind::Secret];
     let (cluster, mut has_new_host) = (project.read(&kinds).await?, false);
-    for ingress in project.live(&cluster).own(&["Ingress"]) {
+    for ingress in project.live(&cluster).own(&[Kind::Ingress]) {
         if plan.writes().any(|write| write.is_new && object::is_same(&write.object, ingress)) {
             eprintln!("{} must resolve to {}", name(ingress), addresses(ingress).join(" or "));
             has_new_host |= hosts::secret(name(ingress), &project.namespace, &cluster).is_none();

@@ -3,6 +3,7 @@
 use super::{Scope, workload};
 use crate::apply::Executor;
 use crate::args::Rollout;
+use crate::kind::Kind;
 use crate::merge::RESTARTED_AT;
 use crate::object::{self, has_condition, is_job, name, path};
 use crate::plan::Awaited;
@@ -45,7 +46,7 @@ pub struct Restart {
 
 pub(super) async fn exec(args: &Exec) -> Result<i32> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&[&compose::WORKLOADS[..], &["Pod"]].concat()).await?;
+    let cluster = project.read(&[&object::WORKLOADS[..], &[Kind::Pod]].concat()).await?;
     let live = project.live(&cluster);
     let service = name(workload(live, &args.service)?);
     let rank = |pod: &&Value| (!object::is_deleted(pod), has_condition(pod, "Ready"));
@@ -100,7 +101,7 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
         }
         if workloads.is_empty() {
             let is_stopped = |one: &&Value| Workload::of(&crate::merge::applied(one)).spec().replicas() == Some(0);
-            workloads.extend(live.own(&compose::WORKLOADS).filter(|one| !runs_once(one) && !is_stopped(one)));
+            workloads.extend(live.own(&object::WORKLOADS).filter(|one| !runs_once(one) && !is_stopped(one)));
         }
         let lost = workloads.iter().find_map(|one| guards::lost_data(name(one), &contents, live));
         if let (Some(why), false) = (lost.or(guards::uninspected(&transaction.history, live)), args.erase_data) {

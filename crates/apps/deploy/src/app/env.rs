@@ -4,6 +4,8 @@ use super::Scope;
 use super::releases::restore;
 use crate::args::{Allowed, Rollout};
 use crate::baseline::RollbackTarget;
+use crate::kind::Kind;
+use crate::object;
 use crate::object::{LiveState, name};
 use crate::release::{Action, History, ReleaseState};
 use crate::render::DesiredState;
@@ -62,7 +64,7 @@ struct Settings {
 
 /// Those that `kubectl set env` has added. They take precedence over all others.
 fn added_by_hand<'a>(live: LiveState<'a>) -> impl Iterator<Item = (&'a Value, &'a str)> {
-    live.own(&compose::WORKLOADS).flat_map(|workload| {
+    live.own(&object::WORKLOADS).flat_map(|workload| {
         let container = Workload::of(workload).spec().template().spec().containers().first().unwrap_or_default();
         container.env().iter().map(move |variable| (workload, variable.name()))
     })
@@ -70,12 +72,12 @@ fn added_by_hand<'a>(live: LiveState<'a>) -> impl Iterator<Item = (&'a Value, &'
 
 async fn list(scope: &Scope) -> Result<()> {
     let project = scope.project().await?;
-    let cluster = project.read(&[&compose::WORKLOADS[..], &["Secret"]].concat()).await?;
+    let cluster = project.read(&[&object::WORKLOADS[..], &[Kind::Secret]].concat()).await?;
     let (live, history) = (project.live(&cluster), History::of(project.live(&cluster))?);
     let mut rows = vec![["VARIABLE", "SERVICES", "SET WITH"].map(String::from).to_vec()];
     for (variable, _) in history.intended().into_iter().flat_map(|release| release.contents.variables.all()) {
         let services =
-            Vec::from_iter(live.own(&compose::WORKLOADS).filter(|workload| variable.reaches(workload)).map(name));
+            Vec::from_iter(live.own(&object::WORKLOADS).filter(|workload| variable.reaches(workload)).map(name));
         rows.push(vec![
             variable.to_string(),
             if services.is_empty() { "-".into() } else { services.join(",") },
@@ -110,7 +112,7 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
                 added_by_hand(live).find(|(workload, own)| *own == variable.name && variable.reaches(workload))
             {
                 let (namespace, kind, workload) =
-                    (live.namespace, crate::object::kind(workload).to_lowercase(), name(workload));
+                    (live.namespace, crate::object::kind(workload).as_str().to_lowercase(), name(workload));
                 anyhow::bail!(
                     "{variable} was set with kubectl; first run `kubectl -n {namespace} set env {kind}/{workload} {}-`",
                     variable.name

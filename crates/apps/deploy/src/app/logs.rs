@@ -1,6 +1,7 @@
 //! `balsa app logs`.
 
 use super::{Scope, workload};
+use crate::object;
 use crate::object::name;
 use anyhow::{Result, ensure};
 use cli_support::output;
@@ -33,12 +34,12 @@ pub struct Args {
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&compose::WORKLOADS).await?;
+    let cluster = project.read(&object::WORKLOADS).await?;
     let live = project.live(&cluster);
     let mut names =
         args.services.iter().map(|service| workload(live, service).map(name)).collect::<Result<Vec<_>>>()?;
     if names.is_empty() {
-        names.extend(live.own(&compose::WORKLOADS).map(name));
+        names.extend(live.own(&object::WORKLOADS).map(name));
     }
     ensure!(!names.is_empty(), "the project has no services; run `balsa deploy`");
     let width = names.iter().map(|name| name.len()).max().unwrap_or(0);

@@ -8,6 +8,7 @@ pub(crate) mod releases;
 mod run;
 mod volumes;
 
+use crate::kind::Kind;
 use crate::object::{self, LiveState};
 use crate::origin::Origin;
 use crate::project::{self, Cluster, Project};
@@ -123,7 +124,7 @@ impl Scope {
     async fn project(&self) -> Result<Project> {
         let (project, origin) = self.find().await?;
         if let Some(origin) = origin {
-            let history = crate::release::History::of(project.live(&project.read(&["Secret"]).await?))?;
+            let history = crate::release::History::of(project.live(&project.read(&[Kind::Secret]).await?))?;
             if let Some((crate::origin::Relation::Different, other)) = history.relation(&origin) {
                 bail!(
                     "the project {} was deployed from {other}, and this is {origin}; pass -n {} if you mean that project",
@@ -138,7 +139,7 @@ impl Scope {
 
 /// The workload of a service, as the file or the cluster names it.
 fn workload<'a>(live: LiveState<'a>, service: &str) -> Result<&'a Value> {
-    let all = || live.own(&compose::WORKLOADS);
+    let all = || live.own(&object::WORKLOADS);
     all().find(|workload| object::name(workload) == compose::label(service)).with_context(|| {
         let names = Vec::from_iter(all().map(object::name));
         format!(

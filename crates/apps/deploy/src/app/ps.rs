@@ -1,6 +1,7 @@
 //! `balsa app ps`.
 
 use super::Scope;
+use crate::kind::Kind;
 use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_entrance, name};
 use crate::progress::{self, Progress};
 use crate::release::History;
@@ -55,7 +56,7 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
     let leads_here = |entrance: &&Value| {
         object::owner(entrance).as_deref() == Some(service) || hosts::workloads(entrance).contains(&service)
     };
-    let entrances = live.own(&["Ingress", "Service"]).filter(|one| is_entrance(one)).filter(leads_here);
+    let entrances = live.own(&[Kind::Ingress, Kind::Service]).filter(|one| is_entrance(one)).filter(leads_here);
     Row {
         service,
         state,
@@ -71,9 +72,9 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&[&REMOVED_KINDS[..], &["Pod", "Event", "Secret"]].concat()).await?;
+    let cluster = project.read(&[&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event, Kind::Secret]].concat()).await?;
     let (live, history) = (project.live(&cluster), History::of(project.live(&cluster))?);
-    let mut rows = Vec::from_iter(live.own(&compose::WORKLOADS).map(|workload| row(workload, live)));
+    let mut rows = Vec::from_iter(live.own(&object::WORKLOADS).map(|workload| row(workload, live)));
     rows.sort_by_key(|row| row.service);
     for row in &mut rows {
         row.cause = history.0.iter().fold(row.cause.clone(), |text, release| release.contents.variables.hide(&text));

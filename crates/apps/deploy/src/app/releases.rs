@@ -5,8 +5,9 @@ use crate::apply::Executor;
 use crate::args::{Allowed, Rollout};
 use crate::check::Findings;
 use crate::hosts::{self, Remembered};
+use crate::kind::Kind;
 use crate::lock::Lock;
-use crate::object::{self, CLAIM, LiveState, kind, name};
+use crate::object::{self, LiveState, kind, name};
 use crate::origin::{Origin, Relation};
 use crate::plan::{Mode, Plan};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
@@ -98,7 +99,7 @@ fn state(release: &Release, history: &History) -> &'static str {
 
 pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&["Secret"]).await?;
+    let cluster = project.read(&[Kind::Secret]).await?;
     let history = History::of(project.live(&cluster))?;
     let lost = BTreeMap::from_iter(retention::unrestorable(&project, &history, project.live(&cluster)).await?);
     let commit = |release: &Release| release.origin.as_ref().map(Origin::commit).unwrap_or_default();
@@ -176,7 +177,7 @@ pub(crate) fn target(history: &History, number: Option<u32>) -> Result<&Release>
 fn serves(contents: &ReleaseSpec, ingress: &Value) -> bool {
     objects::kinds::ingress::backends(Ingress::of(ingress)).map(|backend| backend.service()).all(|backend| {
         let service =
-            contents.objects.iter().find(|object| kind(object) == "Service" && name(object) == backend.name());
+            contents.objects.iter().find(|object| kind(object) == Kind::Service && name(object) == backend.name());
         service.is_some_and(|service| {
             Service::of(service).spec().ports().iter().any(|port| port.name() == backend.port().name())
         })
@@ -191,11 +192,11 @@ pub(crate) fn with_current_hosts(
     live: LiveState,
 ) -> Result<ReleaseSpec> {
     let mut restored = contents.clone();
-    let recorded = Vec::from_iter(restored.objects.extract_if(.., |object| kind(object) == "Ingress"));
+    let recorded = Vec::from_iter(restored.objects.extract_if(.., |object| kind(object) == Kind::Ingress));
     restored.hosts = known.into_iter().filter(|host| removed.iter().all(|other| other.name != host.name)).collect();
     let mut kept = Vec::new();
     for host in &restored.hosts {
-        let present = live.get("Ingress", &host.name).map(merge::applied);
+        let present = live.get(Kind::Ingress, &host.name).map(merge::applied);
         let is_served = present.is_some();
         match recorded
             .iter()
@@ -267,10 +268,10 @@ pub(super) async fn down(args: &Down) -> Result<()> {
             history.intended().map(|last| (last.contents.clone(), last.origin.clone())).unwrap_or_default();
         let erase_data = args.volumes || args.erase_data;
         let lost_data = |workload| guards::lost_data(name(workload), &earlier, live);
-        if !erase_data && let Some(why) = live.own(&compose::WORKLOADS).find_map(lost_data) {
+        if !erase_data && let Some(why) = live.own(&object::WORKLOADS).find_map(lost_data) {
             bail!("{why}");
         }
-        let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[CLAIM]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
+        let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[Kind::Claim]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
         let contents = ReleaseSpec { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
         restore(
             &mut transaction,

@@ -5,6 +5,7 @@
 
 use super::{Scope, workload};
 use crate::apply::pause;
+use crate::kind::Kind;
 use crate::object::{self, LiveState, name, path};
 use crate::project::Project;
 use crate::variables::Assignment;
@@ -12,7 +13,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::output;
 use cli_support::text::printable;
 use image_build::Settings;
-use inventory::{causes, pods, resource};
+use inventory::{causes, pods};
 use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy, Workload};
 use objects::{Value, json};
 use protos::objects::{ExecStart, LogsRequest};
@@ -108,7 +109,7 @@ fn sleeping(pod: &Value, image: &Settings) -> (Value, Vec<String>) {
 
 /// The service's NetworkPolicy, for the pod.
 fn policy(live: LiveState, service: &str, name: &str) -> Option<Value> {
-    let spec = NetworkPolicy::of(live.get("NetworkPolicy", service)?).spec();
+    let spec = NetworkPolicy::of(live.get(Kind::NetworkPolicy, service)?).spec();
     let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec});
     NetworkPolicy::edit(&mut policy).spec().pod_selector().set(json!({"matchLabels": {RUN: name}}));
     Some(policy)
@@ -124,7 +125,7 @@ async fn wait(project: &Project, pod: &Value, timeout: Duration, is_reached: fn(
         }
         if started.elapsed() > timeout {
             let why =
-                causes::of_pod(&present, &project.read(&["Event"]).await?).unwrap_or("it is still running".into());
+                causes::of_pod(&present, &project.read(&[Kind::Event]).await?).unwrap_or("it is still running".into());
             bail!("{} (after {} s; see --timeout)", printable(&why), timeout.as_secs());
         }
         pause(started).await;
@@ -172,7 +173,7 @@ async fn follow(project: &Project, pod: &Value, streams: Streams, timeout: Durat
 /// Creates a pod and its policy. `created` gets each object, also if this is cancelled later.
 async fn start(project: &Project, pod: &Value, policy: Option<&Value>, created: &mut Vec<Value>) -> Result<Value> {
     let create = async |object: &Value| {
-        project.cluster.create(&resource(object::kind(object)).path(&project.namespace, ""), object).await
+        project.cluster.create(&object::kind(object).resource().path(&project.namespace, ""), object).await
     };
     if let Some(policy) = policy {
         created.push(create(policy).await?);
@@ -197,7 +198,7 @@ pub(super) async fn run(args: &Args) -> Result<i32> {
     let variables = args.env.iter().map(|text| Assignment::parse(text, |name| std::env::var(name).ok()));
     let variables = variables.collect::<Result<Vec<_>>>().context("--env")?;
     let project = args.scope.project().await?;
-    let cluster = project.read(&[&compose::WORKLOADS[..], &["NetworkPolicy", "Secret"]].concat()).await?;
+    let cluster = project.read(&[&object::WORKLOADS[..], &[Kind::NetworkPolicy, Kind::Secret]].concat()).await?;
     let (live, history) = (project.live(&cluster), crate::release::History::of(project.live(&cluster))?);
     // After a rollback, a one-off service is missing in the cluster, or is that of the failed release.
     let recorded = history.intended().and_then(|release| release.contents.workload(&compose::label(&args.service)));

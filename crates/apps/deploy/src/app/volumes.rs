@@ -1,7 +1,8 @@
 //! `balsa app volumes`, `backups`, `backup` and `restore`: the commands of `balsa volume`, for the claims of a project.
 
 use super::Scope;
-use crate::object::{self, CLAIM};
+use crate::kind::Kind;
+use crate::object;
 use anyhow::{Result, ensure};
 use backup_catalog::api::Claim;
 use cli_support::output::Format;
@@ -64,9 +65,10 @@ impl Volumes {
     fn select(&self) -> Result<Selected> {
         let (access, namespace, all) = crate::block_on(async {
             let project = self.scope.project().await?;
-            let objects = project.read(&[CLAIM]).await?;
-            let all =
-                BTreeSet::from_iter(project.live(&objects).own(&[CLAIM]).map(|claim| object::name(claim).to_string()));
+            let objects = project.read(&[Kind::Claim]).await?;
+            let all = BTreeSet::from_iter(
+                project.live(&objects).own(&[Kind::Claim]).map(|claim| object::name(claim).to_string()),
+            );
             Ok((project.cluster.rest.access(), project.namespace, all))
         })?;
         let named = BTreeSet::from_iter(self.volumes.iter().map(|name| compose::label(name)));

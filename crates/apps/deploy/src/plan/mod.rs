@@ -7,8 +7,9 @@ mod transitions;
 mod workloads;
 
 use crate::hosts::{self, Annotations, Ca};
+use crate::kind::Kind;
 use crate::merge;
-use crate::object::{self, CLAIM, LiveState, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
+use crate::object::{self, LiveState, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
 use crate::render::DesiredState;
 use inventory::target::DIGEST;
 use inventory::volume::Volume;
@@ -109,18 +110,18 @@ fn leftovers<'a>(wanted: &DesiredState, live: LiveState<'a>) -> Vec<&'a Value> {
     let has_service = |name: &str| wanted.contents.workload(name).is_some() && !wanted.untouched.contains(name);
     // The Service of an import can hold the ports of the proxy.
     let is_adopted = |object: &Value| {
-        let published = if kind(object) == "Service" { name(object).strip_suffix("-published") } else { None };
+        let published = if kind(object) == Kind::Service { name(object).strip_suffix("-published") } else { None };
         let is_of_proxy = wanted.proxies.iter().any(|proxy| proxy == published.unwrap_or(name(object)));
         let is_succeeded = published.is_some_and(has_service) || (is_workload(object) && has_service(name(object)));
         is_imported(object) && (is_of_proxy || is_succeeded)
     };
-    let present = REMOVED_KINDS.iter().flat_map(|kind| live.cluster.all(kind, live.namespace));
+    let present = live.all(&REMOVED_KINDS);
     let is_wanted = |object: &Value| wanted.contents.objects.iter().any(|other| object::is_same(other, object));
     present.filter(|object| (live.is_own(object) || is_adopted(object)) && !is_wanted(object)).collect()
 }
 
 impl<'a> Planner<'a> {
-    fn of_kind(&self, wanted: &str) -> Vec<Value> {
+    fn of_kind(&self, wanted: Kind) -> Vec<Value> {
         self.objects.iter().filter(|object| kind(object) == wanted).cloned().collect()
     }
 
@@ -133,7 +134,7 @@ impl<'a> Planner<'a> {
                 )
             }
             // A user can create a claim in advance, to choose its size and class.
-            None if !is_imported(present) && kind(present) == CLAIM => return false,
+            None if !is_imported(present) && kind(present) == Kind::Claim => return false,
             None if !is_imported(present) => {
                 "it exists, and was not created by balsa deploy or import; delete it, or use another --namespace".into()
             }
@@ -155,7 +156,7 @@ impl<'a> Planner<'a> {
         }
         let is_headless = |service: &Value| Service::of(service).spec().cluster_ip() == "None";
         if let Some(old) = present.filter(|old| object::is_deleted(old) || is_headless(old) != is_headless(object)) {
-            if kind(old) == CLAIM {
+            if kind(old) == Kind::Claim {
                 self.plan.obstacles.push(format!(
                     "{}: it is being deleted; stop the pods that use it with `balsa app down`",
                     subject(old)
@@ -172,7 +173,8 @@ impl<'a> Planner<'a> {
             (lines, _) => lines.flatten().unwrap_or_default(),
         };
         let known = &self.wanted.contents.hosts;
-        let inherited = if kind(object) == "Ingress" { hosts::inherited(object, known) } else { Annotations::new() };
+        let inherited =
+            if kind(object) == Kind::Ingress { hosts::inherited(object, known) } else { Annotations::new() };
         self.plan.steps.push(Step::Write(Write {
             object: object.clone(),
             is_new: present.is_none(),
@@ -206,19 +208,19 @@ impl<'a> Planner<'a> {
     }
 
     fn add_prerequisites(&mut self) {
-        for object in self.of_kind(CLAIM).iter().chain(&self.wanted.secrets) {
+        for object in self.of_kind(Kind::Claim).iter().chain(&self.wanted.secrets) {
             self.write(object, false);
         }
-        for policy in self.of_kind("NetworkPolicy") {
+        for policy in self.of_kind(Kind::NetworkPolicy) {
             let both = transitions::policy(&policy, self.wanted, self.live);
             self.write_for_both(&policy, both);
         }
-        for old in self.leftovers.clone().into_iter().filter(|object| kind(object) == "NetworkPolicy") {
+        for old in self.leftovers.clone().into_iter().filter(|object| kind(object) == Kind::NetworkPolicy) {
             if let Some(both) = transitions::last_policy(old, self.wanted) {
                 self.write(&both, true);
             }
         }
-        for service in self.of_kind("Service") {
+        for service in self.of_kind(Kind::Service) {
             if !is_entrance(&service) && !self.is_moved(&service) {
                 let both = self.live.counterpart(&service).and_then(|present| transitions::backend(&service, present));
                 self.write_for_both(&service, both);
@@ -236,7 +238,7 @@ impl<'a> Planner<'a> {
                 awaited.push(Awaited { object, condition: Condition::Ready, is_changed });
             }
         }
-        let new_hosts = self.plan.writes().filter(|write| write.is_new && kind(&write.object) == "Ingress");
+        let new_hosts = self.plan.writes().filter(|write| write.is_new && kind(&write.object) == Kind::Ingress);
         let new_hosts = Vec::from_iter(new_hosts.map(|write| write.object.clone()));
         if !new_hosts.is_empty() {
             self.plan.steps.push(Step::CheckHosts(new_hosts));
@@ -249,17 +251,17 @@ impl<'a> Planner<'a> {
     }
 
     fn remove_remains(&mut self) {
-        for service in self.of_kind("Service").iter().filter(|service| !is_entrance(service)) {
+        for service in self.of_kind(Kind::Service).iter().filter(|service| !is_entrance(service)) {
             self.write(service, false);
         }
-        self.delete_leftovers(|object| kind(object) != "NetworkPolicy");
+        self.delete_leftovers(|object| kind(object) != Kind::NetworkPolicy);
         let updated =
             self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new && !write.is_transitional);
         let workloads = Vec::from_iter(updated.map(|write| write.object.clone()));
         let until_gone =
-            self.plan.writes().any(|write| write.is_transitional && kind(&write.object) == "NetworkPolicy");
+            self.plan.writes().any(|write| write.is_transitional && kind(&write.object) == Kind::NetworkPolicy);
         self.plan.steps.extend((!workloads.is_empty()).then_some(Step::Drain { workloads, until_gone }));
-        for policy in self.of_kind("NetworkPolicy") {
+        for policy in self.of_kind(Kind::NetworkPolicy) {
             self.write(&policy, false);
         }
         self.delete_leftovers(|_| true);
@@ -270,7 +272,7 @@ impl Plan {
     pub(crate) fn of(wanted: &DesiredState, live: LiveState, mode: Mode, ca: Ca) -> Plan {
         let is_touched = |object: &&Value| object::owner(object).is_none_or(|owner| !wanted.untouched.contains(&owner));
         let complete = |object: &Value| {
-            if kind(object) == "Ingress" { hosts::secured(object, ca, live.cluster) } else { object.clone() }
+            if kind(object) == Kind::Ingress { hosts::secured(object, ca, live.cluster) } else { object.clone() }
         };
         let objects = wanted.contents.objects.iter().filter(is_touched).map(complete).collect();
         let mut planner = Planner {
@@ -322,9 +324,8 @@ impl Plan {
                     lines.extend(write.lines.iter().filter(|line| !is_digest(line)).map(|line| format!("    {line}")));
                 }
                 Step::Delete(object) => lines.push(format!("Delete {}", subject(object))),
-                Step::Copy(volume, _) => {
-                    lines.push(format!("Fill {CLAIM} {}/{}, if it is empty", volume.namespace, volume.claim))
-                }
+                Step::Copy(volume, _) => lines
+                    .push(format!("Fill PersistentVolumeClaim {}/{}, if it is empty", volume.namespace, volume.claim)),
                 _ => {}
             }
         }

@@ -1,6 +1,7 @@
 //! The steps for the workloads of a plan.
 
 use super::{Awaited, Mode, Planner, Step};
+use crate::kind::Kind;
 use crate::object::{self, has_condition, is_job, is_workload, kind, name, stops_first, subject};
 use crate::{guards, merge};
 use inventory::{hold, pods};
@@ -43,7 +44,7 @@ impl Planner<'_> {
                     .workload(name(job))
                     .is_some_and(|wanted| contents.lasting_jobs.contains(name(job)) && merge::is_same_job(wanted, job))
         };
-        for job in self.live.own(&["Job"]).filter(|job| !has_condition(job, "Complete") && !belongs(job)) {
+        for job in self.live.own(&[Kind::Job]).filter(|job| !has_condition(job, "Complete") && !belongs(job)) {
             self.leftovers.retain(|other| !object::is_same(other, job));
             self.plan.steps.push(Step::Delete(job.clone()));
         }
@@ -108,7 +109,7 @@ impl Planner<'_> {
     /// A service whose volume passes to another one is deleted before either changes, so that the volume never has two writers.
     fn stop_earlier_writers(&mut self, workload: &Value) {
         let contents = &self.wanted.contents;
-        for old in self.live.own(&compose::WORKLOADS).filter(|old| stops_first(old)) {
+        for old in self.live.own(&object::WORKLOADS).filter(|old| stops_first(old)) {
             let Some(new) = contents.workload(name(old)) else { continue };
             let mut lost = object::claims(old);
             lost.retain(|claim| !object::claims(new).contains(claim));
@@ -136,7 +137,7 @@ impl Planner<'_> {
         match present {
             Some(old) if is_job(old) && self.may_change(old) => self.plan.steps.push(Step::Delete(old.clone())),
             // The old pod's anti-affinity would keep the new one from its node.
-            Some(old) if kind(old) == "Deployment" && !stops_first(workload) && self.has_exclusive_pod(old) => {
+            Some(old) if kind(old) == Kind::Deployment && !stops_first(workload) && self.has_exclusive_pod(old) => {
                 let mut stopping = workload.clone();
                 Workload::edit(&mut stopping).spec().strategy().set(json!({"type": "Recreate"}));
                 self.write(&stopping, true);
@@ -179,7 +180,7 @@ impl Planner<'_> {
             self.wait_for_dependencies(workload);
         }
         if is_changed
-            && kind(workload) == "DaemonSet"
+            && kind(workload) == Kind::DaemonSet
             && !object::claims(workload).is_empty()
             && self.live.cluster.all("Node", "").count() > 1
         {
@@ -202,7 +203,7 @@ impl Planner<'_> {
         // New claims are filled first, because a failed release can be completed without its files.
         let live = self.live;
         for workload in &workloads {
-            self.copy_directories(workload, &mut copied, |claim| live.get(object::CLAIM, claim).is_none());
+            self.copy_directories(workload, &mut copied, |claim| live.get(Kind::Claim, claim).is_none());
         }
         for workload in &workloads {
             let is_changed = self.update(workload, &mut copied);
@@ -210,7 +211,7 @@ impl Planner<'_> {
             let condition = if is_one_off { Condition::Complete } else { Condition::Ready };
             self.unreported.extend(is_changed.then(|| name(workload).to_string()));
             let own = Awaited { object: workload.clone(), condition, is_changed };
-            let mut moved = self.of_kind("Service");
+            let mut moved = self.of_kind(Kind::Service);
             moved.retain(|service| self.is_moved(service) && object::owner(service).as_deref() == Some(name(workload)));
             if !moved.is_empty() && is_changed {
                 self.plan.steps.push(Step::Wait(vec![Awaited { is_changed: false, ..own.clone() }], None));

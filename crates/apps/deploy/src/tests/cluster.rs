@@ -68,7 +68,7 @@ impl Cluster {
 
     /// With the defaults and the validation of the API.
     pub(super) fn put(&mut self, mut object: Value) {
-        let kind = registry::by_kind_name(kind(&object)).unwrap();
+        let kind = registry::by_kind_name(kind(&object).as_str()).unwrap();
         objects::schema::schemas().normalize(kind.schema, &mut object);
         self.n_created += 1;
         object.default_to("metadata.uid", format!("uid-{}", self.n_created));
@@ -282,7 +282,7 @@ impl Cluster {
             Cluster::volume_at(pod, "/data").map(|volume| volume.text("persistentVolumeClaim.claimName")),
         );
         let token = claim
-            .and_then(|claim| self.get(object::CLAIM, namespace(pod), claim))
+            .and_then(|claim| self.get("PersistentVolumeClaim", namespace(pod), claim))
             .map_or("", |claim| claim.text("metadata.uid"));
         let (version, argument) = (&self.images[container(pod).text("image")], container(pod)["args"][0].as_str()?);
         Some(format!(

@@ -1,6 +1,7 @@
 //! The sequences of `generators::edits`, on the plan alone.
 
 use super::world::World;
+use crate::kind::Kind;
 use crate::object::{self, kind};
 use crate::plan::{Plan, Step};
 use generators::edits::{Sequence, Setting};
@@ -50,7 +51,7 @@ fn planted_faults_are_found() {
         ("removals come first", |plan| plan.steps.sort_by_key(|step| !matches!(step, Step::Delete(_)))),
         ("policies admit only the new version", |plan| {
             plan.steps
-                .sort_by_key(|step| !matches!(step, Step::Write(write) if kind(&write.object) == "NetworkPolicy"));
+                .sort_by_key(|step| !matches!(step, Step::Write(write) if kind(&write.object) == Kind::NetworkPolicy));
         }),
         ("a stopped service is not started", |plan| {
             let only_scales = |lines: &[String]| lines.iter().any(|line| line.starts_with("spec.replicas"));
@@ -61,7 +62,8 @@ fn planted_faults_are_found() {
             for workload in Vec::from_iter(updated) {
                 for claim in object::claims(&workload) {
                     let metadata = objects::json!({"namespace": workload["metadata"]["namespace"], "name": claim});
-                    plan.steps.push(Step::Delete(objects::json!({"kind": object::CLAIM, "metadata": metadata})));
+                    plan.steps
+                        .push(Step::Delete(objects::json!({"kind": "PersistentVolumeClaim", "metadata": metadata})));
                 }
             }
         }),

@@ -241,7 +241,7 @@ fn only_the_projects_own_volumes_go_with_it() {
     std::fs::write(world.path("shop").join("compose.yaml"), file).unwrap();
     assert!(world.deploy("shop", &Run::default()).has_succeeded);
     let (own, kept): (Vec<_>, Vec<_>) =
-        world.cluster.all(crate::object::CLAIM, "shop").partition(|claim| compose::is_volume_of(claim, "shop"));
+        world.cluster.all("PersistentVolumeClaim", "shop").partition(|claim| compose::is_volume_of(claim, "shop"));
     assert_eq!(
         [own, kept].map(|claims| Vec::from_iter(claims.into_iter().map(crate::object::name))),
         [["own", "web-d"], ["bind-seed", "shared"]]

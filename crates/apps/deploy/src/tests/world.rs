@@ -5,6 +5,7 @@ use crate::args::Allowed;
 use crate::baseline::{self, RollbackTarget};
 use crate::command::{Known, Request};
 use crate::hosts::{self, Ca};
+use crate::kind::Kind;
 use crate::object::{self, LiveState, kind, subject};
 use crate::origin::Origin;
 use crate::plan::{Plan, Step};
@@ -191,7 +192,7 @@ impl World {
         let mut rollback =
             Rollback::of(to, &change.wanted, before, LiveState { cluster: &now, ..before.0 }, Ca::Absent);
         (self.tamper)(&mut rollback.plan);
-        ensure!(rollback.plan.deletions().all(|object| kind(object) != object::CLAIM), "the rollback deletes a claim");
+        ensure!(rollback.plan.deletions().all(|object| kind(object) != Kind::Claim), "the rollback deletes a claim");
         self.perform(command, &rollback.plan.steps).map_err(|why| anyhow::anyhow!("the rollback failed: {why}"))?;
         let is_one_off = |name: &String| {
             self.cluster.get("Job", project, name).is_none_or(|job| object::has_condition(job, "Complete"))
@@ -289,8 +290,8 @@ impl edits::World for World {
     }
 
     fn objects(&mut self, project: &str) -> BTreeMap<String, String> {
-        let kinds = object::REMOVED_KINDS.iter().chain(&[object::CLAIM]);
+        let kinds = object::REMOVED_KINDS.iter().chain(&[Kind::Claim]);
         let describe = |object: &Value| (subject(object), format!("{} {}", object["metadata"]["uid"], object["spec"]));
-        kinds.flat_map(|kind| self.cluster.all(kind, project)).map(describe).collect()
+        kinds.flat_map(|kind| self.cluster.all(kind.as_str(), project)).map(describe).collect()
     }
 }
