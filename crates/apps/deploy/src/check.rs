@@ -8,15 +8,12 @@ use anyhow::{Result, anyhow};
 use cli_support::progress::Progress;
 use cli_support::rest::{self, JSON};
 use http::{Method, StatusCode, header};
-use objects::views::{Object, Pod, Workload};
+use objects::views::{Container, Object, Pod, Workload};
 use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::try_pod_response::Image;
 use protos::observe::{Placement, PlanRequest, TryPodRequest, TryPodResponse};
 use std::collections::BTreeSet;
-
-/// A routed port that is also published has two names, so that each Service can follow its own.
-const OWN_WARNING: &str = "spec.template.spec.containers[0].ports[";
 
 #[derive(Default)]
 pub(crate) struct Findings {
@@ -79,25 +76,23 @@ impl Checker<'_> {
     }
 
     fn body(&self, write: &Write) -> Value {
-        write.body(if write.is_new { None } else { self.live.counterpart(&write.object) })
+        write.body(if write.is_new() { None } else { self.live.counterpart(&write.object) })
     }
 
     async fn dry_run(&mut self, write: &Write) -> Result<()> {
         let (mut body, resource) = (self.body(write), kind(&write.object).resource());
         Object::edit(&mut body).metadata().namespace().set(namespace(self.live));
         Object::edit(&mut body).metadata().resource_version().remove();
-        let (method, name) = if write.is_new { (Method::POST, "") } else { (Method::PUT, name(&write.object)) };
+        if is_workload(&body) {
+            remove_repeated_ports(&mut body);
+        }
+        let (method, name) = if write.is_new() { (Method::POST, "") } else { (Method::PUT, name(&write.object)) };
         let path = format!("{}?dryRun=All", resource.path(namespace(self.live), name));
         let response = self.project.cluster.rest.send(method, &path, JSON, body.to_string().into()).await?;
-        let warnings = response
-            .headers()
-            .get_all(header::WARNING)
-            .iter()
-            .map(warning)
-            .filter(|text| !text.starts_with(OWN_WARNING));
+        let warnings = response.headers().get_all(header::WARNING).iter().map(warning);
         self.findings.warnings.extend(warnings.map(|text| format!("{}: {text}", subject(&write.object))));
         // The plan can free the quota first, which `quota` predicts.
-        let may_be_freed = write.is_new && self.plan.deletions().any(|old| kind(old) == kind(&write.object));
+        let may_be_freed = write.is_new() && self.plan.deletions().any(|old| kind(old) == kind(&write.object));
         match response.status() {
             status if status.is_success() || status == StatusCode::CONFLICT => {}
             StatusCode::FORBIDDEN
@@ -143,7 +138,6 @@ impl Checker<'_> {
         let rolling = Vec::from_iter(workloads.iter().filter(|write| self.needs_extra_room(write)));
         for write in rolling {
             let mut pod = pod_of(&self.body(write));
-            Pod::edit(&mut pod).metadata().owner_references().remove();
             let mut what = "the new version, which starts before the old one stops,";
             if kind(&write.object) == Kind::DaemonSet {
                 Pod::edit(&mut pod).spec().affinity().pod_anti_affinity().remove();
@@ -159,15 +153,15 @@ impl Checker<'_> {
     fn needs_extra_room(&self, write: &Write) -> bool {
         // The masters do not predict the pods of a DaemonSet, so one pod stands for them.
         if kind(&write.object) == Kind::DaemonSet {
-            return write.is_new || write.lines.iter().any(|line| line.contains(".resources"));
+            return write.changes_resources();
         }
-        let old = self.live.counterpart(&write.object).filter(|old| kind(old) == Kind::Deployment && !write.is_new);
+        let old = self.live.counterpart(&write.object).filter(|old| kind(old) == Kind::Deployment && !write.is_new());
         let is_rolling = |old: &Value| {
             !object::stops_first(old)
                 && !object::stops_first(&write.object)
                 && Workload::of(old).spec().replicas() != Some(0)
         };
-        old.is_some_and(is_rolling) && write.lines.iter().any(|line| line.starts_with("spec.template."))
+        old.is_some_and(is_rolling) && write.starts_pods()
     }
 
     async fn require_room(&mut self, objects: &[Value], what: &str) -> Vec<Placement> {
@@ -180,7 +174,7 @@ impl Checker<'_> {
         };
         let mut reported = BTreeSet::new();
         for placement in placements.iter().filter(|one| one.node.is_empty()) {
-            let workload = workload_of(placement);
+            let workload = &placement.workload;
             if reported.insert(workload) {
                 self.findings.failures.push(format!("{workload}: {what} would find no node: {}", placement.message));
             }
@@ -223,9 +217,15 @@ impl Checker<'_> {
     }
 }
 
-/// Pods are named `WORKLOAD-NUMBER`, with a suffix if that name is taken.
-fn workload_of(placement: &Placement) -> &str {
-    placement.pod.trim_end_matches("-new").rsplit_once('-').map_or("", |(workload, _)| workload)
+/// A routed port that is also published has two names, so that each Service can follow its own. The API would warn of that.
+fn remove_repeated_ports(workload: &mut Value) {
+    for container in Workload::edit(workload).spec().template().spec().containers().iter_mut() {
+        let mut seen = BTreeSet::new();
+        let ports = Container::of(container).ports().iter();
+        let distinct = ports.filter(|port| seen.insert((port.container_port(), port.protocol() == "UDP")));
+        let distinct = Vec::from_iter(distinct.map(|port| port.to_value()));
+        Container::edit(container).ports().set(distinct);
+    }
 }
 
 fn for_prediction(mut workload: Value) -> Value {
@@ -262,7 +262,7 @@ pub(crate) async fn plan(
     }
     let placements = checker.room(&workloads).await;
     for write in workloads.iter().filter(|write| object::stops_first(&write.object)) {
-        let nodes = placements.iter().filter(|one| workload_of(one) == name(&write.object) && !one.node.is_empty());
+        let nodes = placements.iter().filter(|one| one.workload == name(&write.object) && !one.node.is_empty());
         for node in BTreeSet::from_iter(nodes.map(|one| one.node.as_str())) {
             checker.pod(write, Some(node)).await;
         }

@@ -219,9 +219,7 @@ fn read_request(
 }
 
 fn print_notes(rendered: &RenderOutput, plan: &Plan, hide: impl Fn(&str) -> String) {
-    let changes_routes =
-        |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
-    if plan.writes().filter(changes_routes).any(|write| object::kind(&write.object) == Kind::Ingress) {
+    if plan.writes().any(|write| object::kind(&write.object) == Kind::Ingress && write.changes_routes()) {
         rendered.route_notes.iter().for_each(|note| eprintln!("{}", printable(note)));
     }
     let changed = BTreeSet::from_iter(plan.writes().map(|write| subject(&write.object)));

@@ -10,38 +10,54 @@ use crate::release::{History, ReleaseSpec};
 use crate::render::DesiredState;
 use compose::images::is_scratch;
 use inventory::pods;
-use objects::compose::{DECLARED_VOLUMES, UNKEPT_VOLUME};
-use objects::views::{Event, Pod};
+use objects::compose::DECLARED_VOLUMES;
+use objects::node_failure::HOLDS_IMAGE_VOLUME;
+use objects::views::Pod;
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The paths of a pod's `VOLUME` that are in no claim, and are lost with the pod.
-pub(crate) fn unkept_paths(pod: &Value, contents: &ReleaseSpec, live: LiveState) -> BTreeSet<PathBuf> {
-    let (spec, workload) = (Pod::of(pod).spec(), pod.label(compose::NAME).unwrap_or_default());
+/// Data of a pod's `VOLUME` that is in no claim, and is lost with the pod.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum UnkeptData {
+    At(PathBuf),
+    /// The pod's worker reports such data, and no release has inspected its image.
+    Somewhere,
+}
+
+pub(crate) fn unkept_data(pod: &Value, contents: &ReleaseSpec, live: LiveState) -> Option<UnkeptData> {
     if pod.annotation(DECLARED_VOLUMES).is_none() || pods::has_finished(pod) || object::is_deleted(pod) {
-        return BTreeSet::new();
+        return None;
     }
+    let spec = Pod::of(pod).spec();
+    let history = History::of(live).unwrap_or_default();
+    let own_image = history.image(object::image(pod));
     let is_inspected = spec.containers().iter().any(|container| container.image().contains('@'))
         || pod.annotation(compose::images::IMAGE_ID).is_some();
-    let history = History::of(live).unwrap_or_default();
-    // For a pod of Balsa 0.5, the new image stands for the old one. Its events name the paths too, but only for an hour.
-    let image = if is_inspected { history.image(object::image(pod)) } else { contents.image(workload) };
-    let declared = image.into_iter().flat_map(|image| image.settings.volumes());
-    let is_own = |event: &Event| event.reason() == UNKEPT_VOLUME && event.involved_object().uid() == Pod::of(pod).uid();
-    let events = live.cluster.all("Event", live.namespace).map(Event::of).filter(is_own);
-    let reported = events.filter_map(|event| event.message().split(' ').find(|word| word.starts_with('/')));
+    // For a pod of Balsa 0.5, the new image stands for the old one.
+    let image = if is_inspected { own_image } else { contents.image(pod.label(compose::NAME).unwrap_or_default()) };
     let mounted = BTreeSet::from_iter(
         pods::containers(spec).flat_map(|one| one.volume_mounts()).map(|mount| Path::new(mount.mount_path())),
     );
-    let paths = declared.chain(reported).map(|path| Path::new("/").join(path));
-    paths.filter(|path| !is_scratch(path) && !mounted.contains(path.as_path())).collect()
+    let declared = image.into_iter().flat_map(|image| image.settings.volumes()).map(|path| Path::new("/").join(path));
+    let unmounted = Vec::from_iter(declared.filter(|path| !mounted.contains(path.as_path())));
+    if unmounted.is_empty() && object::has_condition(pod, HOLDS_IMAGE_VOLUME) {
+        return Some(UnkeptData::Somewhere);
+    }
+    unmounted.into_iter().filter(|path| !is_scratch(path)).min().map(UnkeptData::At)
 }
 
 /// Why replacing the pods of a workload would erase data.
 pub(crate) fn lost_data(workload: &str, contents: &ReleaseSpec, live: LiveState) -> Option<String> {
-    let paths = BTreeSet::from_iter(live.pods(workload).flat_map(|pod| unkept_paths(pod, contents, live)));
-    let path = cli_support::text::quote(&paths.first()?.to_string_lossy());
+    let path = match live.pods(workload).filter_map(|pod| unkept_data(pod, contents, live)).min()? {
+        UnkeptData::At(path) => cli_support::text::quote(&path.to_string_lossy()),
+        UnkeptData::Somewhere => {
+            return Some(format!(
+                "{workload}: its data in a VOLUME of its image is in no volume of the project, and would be erased with its pod. \
+                 Save it, and pass --erase-data"
+            ));
+        }
+    };
     Some(format!(
         "{workload}: its data in {path} is in no volume of the project, and would be erased with its pod. Save it, for example with \
          `balsa app exec {workload} -- tar -C {path} -cf - . > {workload}.tar`, and pass --erase-data"
@@ -99,9 +115,7 @@ pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed:
     if allowed.erase_data {
         return Vec::new();
     }
-    let replaces_pods =
-        |write: &&crate::plan::Write| write.is_new || write.lines.iter().any(|line| line.starts_with("spec.template."));
-    let written = plan.writes().filter(|write| is_workload(&write.object)).filter(replaces_pods);
+    let written = plan.writes().filter(|write| is_workload(&write.object) && write.starts_pods());
     let names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
     names
         .into_iter()
@@ -115,7 +129,7 @@ pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed:
 pub(crate) fn backends(plan: &Plan, wanted: &DesiredState) -> Vec<String> {
     let mut obstacles = Vec::new();
     for write in plan.writes().filter(|write| kind(&write.object) == Kind::Ingress) {
-        let changes_route = write.is_new || write.lines.iter().any(|line| line.starts_with("spec.rules"));
+        let changes_route = write.changes_routes();
         for workload in
             hosts::workloads(&write.object).into_iter().filter(|name| changes_route && wanted.untouched.contains(*name))
         {

@@ -10,6 +10,7 @@ mod args;
 mod baseline;
 mod check;
 mod command;
+mod diff;
 mod guards;
 mod hosts;
 mod images;

@@ -3,13 +3,12 @@
 //! As with `kubectl apply`, each object records what was last applied. A field that is no longer wanted is removed only if it
 //! was applied.
 
+use crate::diff::Diff;
 use crate::kind::Kind;
 use crate::object::{is_job, is_workload, kind, version};
-use compose::release::VERSION;
 use inventory::target::DIGEST;
 use objects::views::{Container, Job, Object, Service, ServicePort, Workload};
 use objects::{Map, Value, ValueExt, json, registry};
-use std::collections::BTreeSet;
 
 const APPLIED: &str = "deploy.balsa.dev/applied";
 pub(crate) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -185,48 +184,22 @@ pub(crate) fn is_same_job(wanted: &Value, live: &Value) -> bool {
     version(wanted) == version(live) && counts(wanted) == counts(live)
 }
 
-/// A value is shown only if it cannot be that of a variable.
-fn add_differences(path: &str, old: &Value, new: &Value, lines: &mut Vec<String>) {
-    match (old, new) {
-        _ if old == new => {}
-        (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) => {
-            let keys = BTreeSet::from_iter([old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys));
-            for key in keys.into_iter().filter(|key| ![APPLIED, DIGEST].contains(&key.as_str())) {
-                let [old, new] = [old, new].map(|side| side.get(key).unwrap_or(&Value::Null));
-                add_differences(format!("{path}.{key}").trim_start_matches('.'), old, new, lines);
-            }
-        }
-        _ if path.ends_with(".env") || path.starts_with("data.") || path.contains("containers[0].env[") => {
-            lines.push(format!("{path} changes"));
-        }
-        (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
-            for (n, (old, new)) in before.iter().zip(after).enumerate() {
-                add_differences(&format!("{path}[{n}]"), old, new, lines);
-            }
-        }
-        _ if path.ends_with(".containers") || path.ends_with(VERSION) || path.ends_with(compose::SECRETS_DIGEST) => {
-            lines.push(format!("{path} changes"));
-        }
-        _ => lines.push(format!("{path}: {old} -> {new}")),
-    }
-}
-
-/// One line for each field that a write would change. `None` if no write is needed.
-pub(crate) fn changes(wanted: &Value, live: &Value) -> Option<Vec<String>> {
+/// The fields that a write would change. `None` if no write is needed.
+pub(crate) fn changes(wanted: &Value, live: &Value) -> Option<Diff> {
     let [mut old, mut new] = [live.clone(), body(wanted, Some(live))];
     if let Some(kind) = registry::by_kind_name(kind(live).as_str()) {
         (kind.default)(&mut old);
         (kind.default)(&mut new);
     }
-    let mut lines = Vec::new();
-    add_differences("", &normalized(&old), &normalized(&new), &mut lines);
+    let diff = Diff::between(&normalized(&old), &normalized(&new), &[APPLIED, DIGEST]);
     let has_stale_record = !is_from_before_releases(live) && live.annotation(APPLIED) != new.annotation(APPLIED);
-    if lines.is_empty() && !has_stale_record { None } else { Some(lines) }
+    if diff.is_empty() && !has_stale_record { None } else { Some(diff) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use compose::release::VERSION;
 
     fn deployment(version: &str, container: Value) -> Value {
         let template = json!({"metadata": {"annotations": {VERSION: version}}, "spec": {"containers": [container]}});
@@ -242,7 +215,7 @@ mod tests {
             live["spec"]["template"]["spec"]["containers"][0]["env"] = json!([{"name": "KEY", "value": "secret"}]);
             live["spec"]["template"]["spec"]["containers"][0]["image"] = "by hand".into();
             assert_eq!(
-                changes(&first, &live).unwrap(),
+                Vec::from_iter(changes(&first, &live).unwrap().lines()),
                 [r#"spec.template.spec.containers[0].image: "by hand" -> "a""#]
             );
             let next = body(&deployment("2", json!({"name": "c", "image": "b"})), Some(&live));

@@ -18,7 +18,7 @@ fn peak(plan: &Plan, record: &Value) -> Resources {
     let mut peak = now.clone();
     for step in &plan.steps {
         match step {
-            Step::Write(write) if write.is_new && !write.is_transitional => {
+            Step::Write(write) if write.is_new() && !write.is_transitional => {
                 needs::add(&mut now, &usage_of(&write.object))
             }
             Step::Delete(object) if kind(object) != Kind::Pod => needs::subtract(&mut now, &usage_of(object)),

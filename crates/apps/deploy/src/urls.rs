@@ -63,15 +63,7 @@ async fn secure(executor: &Executor<'_>, ingress: &Value, ca: Ca) -> Result<()> 
     };
     if ingress.annotation(hosts::REDIRECT).is_none() {
         let object = hosts::secured(&merge::applied(ingress), ca, &cluster);
-        executor
-            .write(&Write {
-                object,
-                is_new: false,
-                lines: Vec::new(),
-                inherited: Default::default(),
-                is_transitional: false,
-            })
-            .await?;
+        executor.write(&Write::update(object)).await?;
         tokio::time::sleep(SETTLE).await;
     }
     Ok(())
@@ -83,7 +75,7 @@ pub(crate) async fn finish(executor: &Executor<'_>, plan: &Plan, ca: Ca) -> Resu
     let kinds = [Kind::Service, Kind::Ingress, Kind::Secret];
     let (cluster, mut has_new_host) = (project.read(&kinds).await?, false);
     for ingress in project.live(&cluster).own(&[Kind::Ingress]) {
-        if plan.writes().any(|write| write.is_new && object::is_same(&write.object, ingress)) {
+        if plan.writes().any(|write| write.is_new() && object::is_same(&write.object, ingress)) {
             eprintln!("{} must resolve to {}", name(ingress), addresses(ingress).join(" or "));
             has_new_host |= hosts::secret(name(ingress), &project.namespace, &cluster).is_none();
         }

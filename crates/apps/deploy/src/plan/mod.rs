@@ -5,8 +5,11 @@
 
 mod transitions;
 mod workloads;
+mod write;
 
-use crate::hosts::{self, Annotations, Ca};
+pub(crate) use write::{Effect, Write};
+
+use crate::hosts::{self, Ca};
 use crate::kind::Kind;
 use crate::merge;
 use crate::object::{self, LiveState, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
@@ -14,8 +17,8 @@ use crate::render::DesiredState;
 use inventory::target::DIGEST;
 use inventory::volume::Volume;
 use objects::compose::Condition;
-use objects::views::{Object, Service};
-use objects::{Value, ValueExt};
+use objects::views::Service;
+use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy)]
@@ -24,18 +27,6 @@ pub(crate) enum Mode<'a> {
     Deploy { lasting_jobs: &'a BTreeSet<String> },
     /// No Job starts, apart from the named ones, and only the changed services are awaited.
     Restore { lasting_jobs: &'a BTreeSet<String> },
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Write {
-    pub(crate) object: Value,
-    pub(crate) is_new: bool,
-    /// The fields that change.
-    pub(crate) lines: Vec<String>,
-    /// For a new Ingress.
-    pub(crate) inherited: Annotations,
-    /// A later step writes or deletes the object.
-    pub(crate) is_transitional: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -87,19 +78,6 @@ struct Planner<'a> {
     plan: Plan,
 }
 
-impl Write {
-    /// `live` is the object as it is now.
-    pub(crate) fn body(&self, live: Option<&Value>) -> Value {
-        let mut body = merge::body(&self.object, live);
-        if live.is_none() {
-            for (key, text) in &self.inherited {
-                Object::edit(&mut body).metadata().annotations().insert(key, text.as_str());
-            }
-        }
-        body
-    }
-}
-
 /// An import's objects become the project's own when it first needs their names.
 pub(crate) fn is_imported(object: &Value) -> bool {
     object.annotation(DIGEST).is_some() && object.annotation(PROJECT).is_none()
@@ -148,6 +126,16 @@ impl<'a> Planner<'a> {
         self.plan.deletions().any(|deleted| object::is_same(deleted, present))
     }
 
+    /// What a new object starts with, beyond the release.
+    fn initial(&self, object: &Value) -> Value {
+        match kind(object) {
+            Kind::Ingress => {
+                json!({"metadata": {"annotations": hosts::inherited(object, &self.wanted.contents.hosts)}})
+            }
+            _ => Value::Null,
+        }
+    }
+
     /// Returns whether the object changes.
     fn write(&mut self, object: &Value, is_transitional: bool) -> bool {
         let mut present = self.live.counterpart(object).filter(|present| !self.is_deleted(present));
@@ -167,21 +155,13 @@ impl<'a> Planner<'a> {
             present = None;
         }
         let earlier = self.plan.writes().filter(|write| object::is_same(&write.object, object)).last();
-        let lines = match (present.map(|present| merge::changes(object, present)), earlier) {
+        let effect = match (present.map(|present| merge::changes(object, present)), earlier) {
             (_, Some(earlier)) if earlier.object == *object => return true,
             (Some(None), None) => return false,
-            (lines, _) => lines.flatten().unwrap_or_default(),
+            (Some(diff), _) => Effect::Update(diff.unwrap_or_default()),
+            (None, _) => Effect::Create(self.initial(object)),
         };
-        let known = &self.wanted.contents.hosts;
-        let inherited =
-            if kind(object) == Kind::Ingress { hosts::inherited(object, known) } else { Annotations::new() };
-        self.plan.steps.push(Step::Write(Write {
-            object: object.clone(),
-            is_new: present.is_none(),
-            lines,
-            inherited,
-            is_transitional,
-        }));
+        self.plan.steps.push(Step::Write(Write { object: object.clone(), effect, is_transitional }));
         true
     }
 
@@ -238,7 +218,7 @@ impl<'a> Planner<'a> {
                 awaited.push(Awaited { object, condition: Condition::Ready, is_changed });
             }
         }
-        let new_hosts = self.plan.writes().filter(|write| write.is_new && kind(&write.object) == Kind::Ingress);
+        let new_hosts = self.plan.writes().filter(|write| write.is_new() && kind(&write.object) == Kind::Ingress);
         let new_hosts = Vec::from_iter(new_hosts.map(|write| write.object.clone()));
         if !new_hosts.is_empty() {
             self.plan.steps.push(Step::CheckHosts(new_hosts));
@@ -256,7 +236,7 @@ impl<'a> Planner<'a> {
         }
         self.delete_leftovers(|object| kind(object) != Kind::NetworkPolicy);
         let updated =
-            self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new && !write.is_transitional);
+            self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new() && !write.is_transitional);
         let workloads = Vec::from_iter(updated.map(|write| write.object.clone()));
         let until_gone =
             self.plan.writes().any(|write| write.is_transitional && kind(&write.object) == Kind::NetworkPolicy);
@@ -312,17 +292,13 @@ impl Plan {
         let mut lines = Vec::new();
         for step in &self.steps {
             match step {
-                Step::Write(write) if !write.is_transitional => {
-                    lines.push(format!(
-                        "{} {}",
-                        if write.is_new { "Create" } else { "Update" },
-                        subject(&write.object)
-                    ));
-                    let is_digest = |line: &&String| {
-                        line.starts_with("spec.template.metadata.annotations.") && line.ends_with(" changes")
-                    };
-                    lines.extend(write.lines.iter().filter(|line| !is_digest(line)).map(|line| format!("    {line}")));
-                }
+                Step::Write(write) if !write.is_transitional => match &write.effect {
+                    Effect::Create(_) => lines.push(format!("Create {}", subject(&write.object))),
+                    Effect::Update(diff) => {
+                        lines.push(format!("Update {}", subject(&write.object)));
+                        lines.extend(diff.lines().map(|line| format!("    {line}")));
+                    }
+                },
                 Step::Delete(object) => lines.push(format!("Delete {}", subject(object))),
                 Step::Copy(volume, _) => lines
                     .push(format!("Fill PersistentVolumeClaim {}/{}, if it is empty", volume.namespace, volume.claim)),

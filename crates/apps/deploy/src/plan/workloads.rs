@@ -156,7 +156,7 @@ impl Planner<'_> {
     fn backing_off_pods(&self, workload: &Value) -> Vec<Value> {
         let Mode::Deploy { .. } = self.mode else { return Vec::new() };
         let pods = self.live.pods(name(workload)).filter(|pod| is_backing_off(pod));
-        pods.filter(|pod| guards::unkept_paths(pod, &self.wanted.contents, self.live).is_empty()).cloned().collect()
+        pods.filter(|pod| guards::unkept_data(pod, &self.wanted.contents, self.live).is_none()).cloned().collect()
     }
 
     /// Returns whether the workload changes.

@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::kind::Kind;
 use crate::object::{self, kind};
-use crate::plan::{Plan, Step};
+use crate::plan::{Effect, Plan, Step};
 use generators::edits::{Sequence, Setting};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -54,11 +54,12 @@ fn planted_faults_are_found() {
                 .sort_by_key(|step| !matches!(step, Step::Write(write) if kind(&write.object) == Kind::NetworkPolicy));
         }),
         ("a stopped service is not started", |plan| {
-            let only_scales = |lines: &[String]| lines.iter().any(|line| line.starts_with("spec.replicas"));
-            plan.steps.retain(|step| !matches!(step, Step::Write(write) if only_scales(&write.lines)));
+            let scales =
+                |effect: &Effect| matches!(effect, Effect::Update(diff) if diff.touches(&["spec", "replicas"]));
+            plan.steps.retain(|step| !matches!(step, Step::Write(write) if scales(&write.effect)));
         }),
         ("an update takes a new claim", |plan| {
-            let updated = plan.writes().filter(|write| !write.is_new).map(|write| write.object.clone());
+            let updated = plan.writes().filter(|write| !write.is_new()).map(|write| write.object.clone());
             for workload in Vec::from_iter(updated) {
                 for claim in object::claims(&workload) {
                     let metadata = objects::json!({"namespace": workload["metadata"]["namespace"], "name": claim});
