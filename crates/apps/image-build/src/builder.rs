@@ -30,6 +30,8 @@ pub struct Recipe {
     pub flags: Vec<String>,
     /// The values of secrets.
     pub environment: BTreeMap<String, String>,
+    /// The builder's output is printed only if it fails.
+    pub is_quiet: bool,
 }
 
 impl Recipe {
@@ -119,13 +121,6 @@ impl Builder {
         );
         Ok(saved)
     }
-
-    fn run(self, command: &mut Command) -> Result<()> {
-        let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
-        let status = status.with_context(|| format!("cannot run {}", self.program()))?;
-        ensure!(status.success(), "{} failed ({status})", self.program());
-        Ok(())
-    }
 }
 
 impl<'a> Build<'a> {
@@ -204,11 +199,28 @@ impl<'a> Build<'a> {
         Ok(command)
     }
 
+    fn execute(&self, command: &mut Command) -> Result<()> {
+        let mut output = tempfile::tempfile_in(self.scratch.path())?;
+        if self.recipe.is_quiet {
+            command.stdout(output.try_clone()?).stderr(output.try_clone()?);
+        } else {
+            command.stdout(std::io::stderr());
+        }
+        let program = self.builder.program();
+        let status = command.status().with_context(|| format!("cannot run {program}"))?;
+        if !status.success() {
+            output.rewind()?;
+            std::io::copy(&mut output, &mut std::io::stderr())?;
+        }
+        ensure!(status.success(), "{program} failed ({status})");
+        Ok(())
+    }
+
     /// Runs podman or buildah, and returns the image's ID.
     fn identified(&self, mut command: Command) -> Result<String> {
         let id_file = self.scratch.path().join("id");
         std::fs::write(&id_file, "")?;
-        self.builder.run(command.arg("--iidfile").arg(&id_file).arg("--").arg(&self.recipe.context))?;
+        self.execute(command.stdin(Stdio::null()).arg("--iidfile").arg(&id_file).arg("--").arg(&self.recipe.context))?;
         let id = std::fs::read_to_string(&id_file)?.trim().to_string();
         ensure!(!id.is_empty(), "the builder wrote no image ID");
         Ok(id)
@@ -225,8 +237,7 @@ impl<'a> Build<'a> {
     fn run_docker(&self, name: &str) -> Result<File> {
         let (mut command, own_tag) = (self.command(&[], false)?, format!("{name}-{:x}", cli_support::seed()));
         command.args([format!("--tag={name}"), format!("--tag={own_tag}")]).arg("--").arg(&self.recipe.context);
-        let status = command.stdout(std::io::stderr()).status().context("cannot run docker")?;
-        ensure!(status.success(), "docker failed ({status})");
+        self.execute(&mut command)?;
         let mut archive = tempfile::tempfile_in(self.scratch.path())?;
         let mut save = Command::new("docker").args(["save", &own_tag]).stdout(Stdio::piped()).spawn()?;
         let copied = save.stdout.take().map_or(Ok(0), |mut saved| std::io::copy(&mut saved, &mut archive));
@@ -246,7 +257,12 @@ impl<'a> Build<'a> {
         command.args(flags).arg(format!("--tag={name}"));
         let (id, archive) = (self.identified(command)?, self.scratch.path().join("image.tar"));
         let destination = format!("docker-archive:{}", archive.display());
-        self.builder.run(Command::new(self.builder.program()).args(["push", "--quiet", &id, &destination]))?;
+        self.execute(Command::new(self.builder.program()).stdin(Stdio::null()).args([
+            "push",
+            "--quiet",
+            &id,
+            &destination,
+        ]))?;
         let file = File::open(&archive)?;
         std::fs::remove_file(&archive)?;
         Ok(file)
