@@ -139,6 +139,11 @@ pub(crate) fn secrets(workload: &Value) -> BTreeSet<String> {
     keys.filter(|key| key.kind == registry::SECRET).map(|key| key.name.to_string()).collect()
 }
 
+/// An evicted pod stays after its replacement has started. Only the finished pods of a Job are its result.
+pub(crate) fn is_replaced(pod: &Value, workload: &Value) -> bool {
+    !is_job(workload) && pods::has_finished(pod)
+}
+
 pub(crate) fn is_running(pod: &Value) -> bool {
     Pod::of(pod).status().container_statuses().iter().any(|status| status.state().running().is_set())
 }

@@ -30,6 +30,7 @@ pub(crate) fn current_pods<'a>(workload: &'a Value, cluster: &'a Inventory) -> i
         pods::selects(&Workload::of(workload).spec().selector().tree(), pod)
             && pod.annotation(VERSION) == version(workload)
             && !object::is_deleted(pod)
+            && !object::is_replaced(pod, workload)
     })
 }
 
@@ -158,6 +159,13 @@ mod tests {
         };
         let found = [with("new", 1), with("new", 0), with("old", 1)];
         assert!(matches!(found, [Progress::Done(None), Progress::Waiting(_), Progress::Failed(_)]), "{found:?}");
+    }
+
+    #[test]
+    fn an_evicted_pod_does_not_count_against_its_service() {
+        let status = json!({"replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": 1});
+        let evicted = json!({"phase": "Failed", "reason": "Evicted", "message": "the disk is full"});
+        assert_eq!(progress(workload("Deployment", "new", status), &[("new", evicted)]), Progress::Done(None));
     }
 
     #[test]

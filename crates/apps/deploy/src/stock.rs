@@ -84,7 +84,8 @@ impl Resolver<'_> {
             }
         }
         let name = label(service);
-        let node = self.live.pods(&name).map(|pod| Pod::of(pod).spec().node_name()).find(|node| !node.is_empty());
+        let active = self.live.pods(&name).filter(|pod| !inventory::pods::has_finished(pod));
+        let node = active.map(|pod| Pod::of(pod).spec().node_name()).find(|node| !node.is_empty());
         let trial = Trial { pod: &pod, node: node.unwrap_or_default(), skips_image: false };
         Ok(match check::try_pod(self.project, self.live, trial).await? {
             TryPodResponse { image: Some(Image::Pulled(pulled)), .. } => Ok(of_pull(&stock.name, &pulled, earlier)?),

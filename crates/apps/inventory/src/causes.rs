@@ -87,7 +87,10 @@ fn of_workload(workload: &Value, cluster: &Inventory) -> Cause {
     let selector = Workload::of(workload).spec().selector();
     let selector = if kind == "ReplicationController" { json!({"matchLabels": selector}) } else { selector.to_value() };
     let own = cluster.all("Pod", namespace).filter(|pod| *pod == workload || pods::selects(&selector, pod));
-    let own = Vec::from_iter(own.filter(|pod| Pod::of(pod).metadata().deletion_timestamp().is_none()));
+    // An evicted pod stays after its replacement has started.
+    let is_replaced = |pod: &Value| !["Pod", "Job"].contains(&kind) && pods::has_finished(pod);
+    let own =
+        Vec::from_iter(own.filter(|pod| Pod::of(pod).metadata().deletion_timestamp().is_none() && !is_replaced(pod)));
     let count = |path: &str| workload.at(path).as_i64().unwrap_or(0);
     let is_up = |pod: Pod| condition(&pod.tree(), "Ready") == "True" || pod.status().phase() == PodPhase::Succeeded;
     let is_observed = count("status.observedGeneration") >= count("metadata.generation");

@@ -44,7 +44,9 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
     let (view, service) = (Workload::of(workload), name(workload));
     let replicas =
         view.spec().replicas().or(view.spec().parallelism()).or(view.status().desired_number_scheduled()).unwrap_or(0);
-    let pods = Vec::from_iter(live.pods(service).filter(|pod| !object::is_deleted(pod)));
+    let pods = Vec::from_iter(
+        live.pods(service).filter(|pod| !object::is_deleted(pod) && !object::is_replaced(pod, workload)),
+    );
     let ready = pods.iter().filter(|pod| has_condition(pod, "Ready")).count();
     let (state, cause) = match progress::of(workload, Condition::Ready, live.cluster) {
         _ if has_condition(workload, "Complete") => ("completed", String::new()),
