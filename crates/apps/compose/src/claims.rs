@@ -1,7 +1,7 @@
 //! Gives each volume and each directory of a project its claim. A claim of an earlier import keeps its name and its use.
 
 use super::fields::{is_true, label};
-use super::{Model, files};
+use super::{Model, extensions, files};
 use inventory::Inventory;
 use inventory::target::DIGEST;
 use objects::views::{Deployment, PersistentVolumeClaim};
@@ -16,8 +16,6 @@ use std::path::{Component, Path};
 const ORIGINS: &str = "import.balsa.dev/origins";
 /// On a claim: the name of its volume in Docker, which stays when the key in the file changes.
 const DOCKER_VOLUME: &str = "import.balsa.dev/docker-volume";
-/// In the definition of a volume: a schedule for its backups, or `false`.
-const BACKUP_KEY: &str = "x-balsa-backup";
 /// On a claim: the file has set its backup schedule, so removing the key restores the default.
 pub const SCHEDULED_BY_FILE: &str = "import.balsa.dev/backup-schedule";
 const CLAIM_SIZE: &str = "1Gi";
@@ -95,7 +93,7 @@ impl Origin {
 
 /// `None` for the default. The API rejects a value that is no schedule.
 fn backup_schedule(model: &Model, volume: &str) -> Option<String> {
-    let value = model.volume_definition(volume).get(BACKUP_KEY).filter(|value| !value.is_null())?;
+    let value = model.volume_definition(volume).get(extensions::BACKUP).filter(|value| !value.is_null())?;
     match value.as_str().map_or_else(|| value.to_string(), String::from).as_str() {
         "true" => None,
         "false" => Some(backup::NEVER.into()),

@@ -4,6 +4,7 @@ pub mod backends;
 pub mod builds;
 mod claims;
 mod container;
+mod extensions;
 mod fields;
 mod files;
 pub mod images;

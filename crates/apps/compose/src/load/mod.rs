@@ -201,6 +201,7 @@ impl Located {
         } else {
             loader.merged(&files, &directory, &mut variables, 0)?
         };
+        super::extensions::check(&document)?;
         let mut seen = BTreeSet::new();
         loader.read.retain(|file| seen.insert(file.clone()));
         let model = Model {
