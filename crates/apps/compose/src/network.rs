@@ -5,7 +5,7 @@ use super::ports::{self, Port};
 use super::service::Parts;
 use super::{NAME, Project, object};
 use anyhow::Result;
-use objects::compose::{ALL_PORTS, PREFER_READY};
+use objects::compose::{ALL_PORTS, DNS_NAMES, DNS_NAMES_MAX, PREFER_READY, is_dns_name};
 use objects::kinds::net::texts;
 use objects::views::{NetworkPolicySpec, Service, ServicePort, ServiceType};
 use objects::{Value, ValueExt, json};
@@ -62,6 +62,14 @@ fn service(name: &str, selector: &Value, ports: &[Value]) -> Value {
 /// A name with a stable address, at which every port is reachable.
 fn host_name(project: &Project, name: &str, selector: &Value, ports: &[Value]) -> Value {
     let mut service = service(name, selector, ports);
+    let written = project.services.keys().chain(project.aliases.keys()).map(|written| written.to_lowercase());
+    let further = BTreeSet::from_iter(
+        written.filter(|written| written != name && label(written) == name && is_dns_name(written)),
+    );
+    if !further.is_empty() {
+        let listed = Vec::from_iter(further.into_iter().take(DNS_NAMES_MAX)).join(",");
+        Service::edit(&mut service).metadata().annotations().insert(DNS_NAMES, listed);
+    }
     if !project.has_containerd {
         Service::edit(&mut service).spec().cluster_ip().set("None");
         return service;
@@ -122,7 +130,7 @@ pub(crate) fn connect(project: &Project, definition: &Value, fields: &mut Fields
     parts.objects.push(host_name(project, &name, &selector, &inside));
     for (alias, services) in project.aliases.iter().filter(|(_, services)| services.contains(&parts.service)) {
         let host = label(alias);
-        if host != *alias {
+        if !is_dns_name(alias) {
             parts.unsupported.push(format!("{alias} is not a valid host name; other services must use {host}"));
         }
         if project.services.keys().all(|other| label(other) != host) {

@@ -106,7 +106,7 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
 
 pub(crate) fn translate(project: &Project, service: &str, definition: &Value) -> Result<Translated> {
     let mut parts = Parts { service: service.into(), name: label(service), ..Parts::default() };
-    if parts.name != service.to_lowercase() {
+    if !objects::compose::is_dns_name(&service.to_lowercase()) {
         parts.unsupported.push(format!("{service} is not a valid host name; other services must use {}", parts.name));
     }
     let mut fields = Fields::of("", definition.clone());

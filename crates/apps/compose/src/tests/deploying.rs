@@ -296,3 +296,11 @@ fn a_pod_does_not_restart_only_to_lose_an_unused_empty_dir() {
     assert_eq!(find(&same, "Deployment", "db"), find(&first, "Deployment", "db"));
     assert!(!with_stock_image(Some(&same), "restart: always, user: '1'", "db@sha256:1", "1").1);
 }
+
+#[test]
+fn a_name_resolves_as_it_is_written() {
+    let (_, release) = deployed("My_DB: {image: db, container_name: db.internal}", "", Value::Null).unwrap();
+    let names =
+        |service: &str| find(&release, "Service", service).annotation(objects::compose::DNS_NAMES).map(String::from);
+    assert_eq!(["my-db", "db-internal"].map(names), [Some("my_db".into()), Some("db.internal".into())]);
+}

@@ -125,7 +125,6 @@ fn the_report_names_what_is_not_imported() {
     let text = report().text();
     for expected in [
         "ulimits is not supported",
-        "shop_db is not a valid host name; other services must use shop-db",
         "port 5432 is bound to 127.0.0.1",
         "Compose service built\n      it has no image",
         "Compose service debug\n      its profile is not enabled",
