@@ -10,8 +10,8 @@ use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, WorkloadKind};
 use objects::views::{
-    Container, ContainerPort, Deployment, Job, Object, PodSpec, PodTemplateSpec, Probe, RestartPolicy, Secret, Service,
-    ServicePort, ServiceType,
+    Container, ContainerPort, Deployment, Object, PodSpec, PodTemplateSpec, Probe, Secret, Service, ServicePort,
+    ServiceType,
 };
 use objects::{Value, ValueExt, json};
 use oci::Digest;
@@ -68,7 +68,7 @@ fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
         let is_server = !tcp_ports(service).is_empty()
             || !service.at("healthcheck.test").is_null()
             || ((needed.contains(name) || service.get(HEALTHCHECK).is_some()) && !has_own_command(service));
-        if is_routed || (is_server && service.text("restart") != "no" && !one_off.contains(name)) {
+        if is_routed || (is_server && !running::runs_once(service) && !one_off.contains(name)) {
             running::restart_always(service);
         }
         // A command that runs once from a server's image cannot pass the server's check.
@@ -225,12 +225,6 @@ struct Additions<'a> {
     cluster: &'a Inventory,
 }
 
-/// A failed migration must not run again by itself, also after the command has exited.
-fn run_once(job: &mut Value) {
-    Job::edit(job).spec().backoff_limit().set(0);
-    Job::edit(job).spec().template().spec().restart_policy().set(RestartPolicy::Never);
-}
-
 fn version_of(workload: &Value) -> String {
     short_digest(&Deployment::of(workload).spec().template().tree())
 }
@@ -283,7 +277,7 @@ fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
         set_probes(&mut container, port, is_resolved);
         set_strategy(service, &mut container);
     } else if is_resolved && is_awaited(model, &service.parts.service) && !running::restarts_on_failure(definition) {
-        run_once(&mut service.workload);
+        running::forbid_retries(&mut service.workload);
     }
     let workload = &mut service.workload;
     Deployment::edit(workload).spec().template().spec().containers().set(vec![container]);

@@ -10,10 +10,15 @@ use objects::views::{Job, PodTemplateSpec, RestartPolicy};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeMap;
 
+/// YAML 1.1 reads `no` as `false`.
+const NEVER: [&str; 3] = ["no", "none", "false"];
+
 #[derive(Clone, Copy, PartialEq)]
 enum Restart {
     Always,
-    No,
+    /// The file has no policy.
+    Unstated,
+    Never,
     /// With the number of attempts.
     OnFailure(Option<u32>),
 }
@@ -62,6 +67,9 @@ pub(crate) fn restart_always(service: &mut Value) {
     if ["", "no", "none", "false", "on-failure", "unless-stopped"].contains(&name) {
         service.set("restart", "always");
     }
+    if runs_once(service) {
+        service.object("deploy").remove("restart_policy");
+    }
 }
 
 fn restart(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Result<Restart> {
@@ -77,7 +85,8 @@ fn restart(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Resul
     parts.unsupported.extend(policy.unsupported());
     Ok(match name {
         "always" | "unless-stopped" | "any" => Restart::Always,
-        "" | "no" | "none" | "false" => Restart::No,
+        "" => Restart::Unstated,
+        _ if NEVER.contains(&name) => Restart::Never,
         "on-failure" => Restart::OnFailure(attempts.filter(|n| *n > 0)),
         _ => bail!("restart: {written:?} must be no, always, on-failure or unless-stopped"),
     })
@@ -96,10 +105,18 @@ pub(crate) fn is_single(service: &Value) -> bool {
     !is_global(service) && replicas(service).is_ok_and(|n| n <= 1)
 }
 
+/// Whether the file forbids any restart.
+pub(crate) fn runs_once(service: &Value) -> bool {
+    let mut policies = ["/deploy/restart_policy/condition", "/restart"].into_iter();
+    policies
+        .find_map(|path| service.pointer(path).and_then(scalar))
+        .is_some_and(|policy| NEVER.contains(&policy.as_str()))
+}
+
 /// Whether the file asks for another attempt after a failure.
 pub(crate) fn restarts_on_failure(service: &Value) -> bool {
     let policies = ["/restart", "/deploy/restart_policy/condition"].map(|path| service.pointer(path).and_then(scalar));
-    policies.iter().flatten().any(|policy| !["", "no", "none", "false"].contains(&policy.as_str()))
+    policies.iter().flatten().any(|policy| !policy.is_empty() && !NEVER.contains(&policy.as_str()))
 }
 
 fn dependencies(
@@ -144,15 +161,28 @@ fn dependencies(
     Ok(all)
 }
 
+/// A failure is not retried, also after the command has exited.
+pub(crate) fn forbid_retries(job: &mut Value) {
+    Job::edit(job).spec().backoff_limit().set(0);
+    Job::edit(job).spec().template().spec().restart_policy().set(RestartPolicy::Never);
+}
+
 fn job(mut template: Value, restart: Restart, replicas: u32, parts: &mut Parts) -> Value {
     // A failure of the program cannot be distinguished from a reboot of its node.
     let attempts = if let Restart::OnFailure(Some(attempts)) = restart { attempts } else { i32::MAX.unsigned_abs() };
-    parts.notes.push("it runs until it exits with 0, and is restarted after a failure or the loss of its pod".into());
     PodTemplateSpec::edit(&mut template).spec().restart_policy().set(RestartPolicy::OnFailure);
     let spec =
         json!({"template": template, "backoffLimit": attempts, "completions": replicas, "parallelism": replicas});
     let mut job = object("batch/v1", "Job", &parts.name, spec);
-    Job::edit(&mut job).metadata().annotations().set(json!({REPLACE_DELETED_PODS: "true"}));
+    if restart == Restart::Never {
+        parts.notes.push("it runs once, and is not restarted after a failure or the loss of its pod".into());
+        forbid_retries(&mut job);
+    } else {
+        parts
+            .notes
+            .push("it runs until it exits with 0, and is restarted after a failure or the loss of its pod".into());
+        Job::edit(&mut job).metadata().annotations().set(json!({REPLACE_DELETED_PODS: "true"}));
+    }
     job
 }
 
@@ -195,9 +225,8 @@ pub(crate) fn workload(
         PodTemplateSpec::edit(&mut template).spec().affinity().pod_anti_affinity().required().set(vec![term]);
     }
     // Without containerd, a one-shot service runs again anyway, so only an explicit policy gives a Job there.
-    let is_server = is_global
-        || !definition.items("ports").is_empty()
-        || (!project.has_containerd && definition.text("restart") != "no");
+    let is_server =
+        is_global || (restart != Restart::Never && (!definition.items("ports").is_empty() || !project.has_containerd));
     if project.awaited.contains(&parts.service) || (restart != Restart::Always && !is_server) {
         return Ok((WorkloadKind::Job, job(template, restart, replicas, parts)));
     }

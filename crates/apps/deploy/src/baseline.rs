@@ -216,7 +216,9 @@ impl RollbackTarget {
 
 /// The Jobs of `contents` that a rollback starts: those that were running in `before`, or that a failed release has replaced.
 pub(crate) fn restorable_jobs(contents: &ReleaseSpec, before: LiveState) -> BTreeSet<String> {
-    let was_running = |name: &&String| before.workload(name).is_some_and(|present| !has_condition(present, "Complete"));
+    let has_ended =
+        |job: &Value| has_condition(job, "Complete") || (has_condition(job, "Failed") && object::runs_once(job));
+    let was_running = |name: &&String| before.workload(name).is_some_and(|present| !has_ended(present));
     contents.lasting_jobs.iter().filter(was_running).cloned().collect()
 }
 

@@ -96,6 +96,11 @@ pub(crate) fn is_job(object: &Value) -> bool {
     kind(object) == Kind::Job
 }
 
+/// Whether a Job ends with its first failure.
+pub(crate) fn runs_once(workload: &Value) -> bool {
+    is_job(workload) && objects::views::Job::of(workload).spec().backoff_limit() == Some(0)
+}
+
 /// Whether an object receives traffic from outside.
 pub(crate) fn is_entrance(object: &Value) -> bool {
     kind(object) == Kind::Ingress || Service::of(object).spec().type_() == ServiceType::LoadBalancer

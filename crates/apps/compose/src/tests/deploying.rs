@@ -304,3 +304,17 @@ fn a_name_resolves_as_it_is_written() {
         |service: &str| find(&release, "Service", service).annotation(objects::compose::DNS_NAMES).map(String::from);
     assert_eq!(["my-db", "db-internal"].map(names), [Some("my_db".into()), Some("db.internal".into())]);
 }
+
+#[test]
+fn a_service_that_forbids_restarts_runs_once() {
+    let attempts = |keys: &str, host: &str| {
+        let job = find(&deployed(&format!("s: {{image: s, {keys}}}"), host, Value::Null).unwrap().1, "Job", "s");
+        let replaces_pods = job.annotation(objects::compose::REPLACE_DELETED_PODS).is_some();
+        job["spec"]["backoffLimit"].as_i64().map(|limit| (limit, replaces_pods))
+    };
+    for keys in ["restart: 'no'", "restart: 'no', ports: ['9:9']", "deploy: {restart_policy: {condition: none}}"] {
+        assert_eq!(attempts(keys, ""), Some((0, false)), "{keys}");
+    }
+    assert_eq!(attempts("command: x", ""), Some((i32::MAX.into(), true)));
+    assert_eq!(attempts("deploy: {restart_policy: {condition: none}}, expose: [80]", "a.test"), None);
+}

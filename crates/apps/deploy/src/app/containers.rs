@@ -92,8 +92,8 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
         let live = transaction.live();
         let contents = transaction.history.intended().map(|release| release.contents.clone()).unwrap_or_default();
         let runs_once = |one: &&Value| {
-            is_job(one)
-                && (has_condition(one, "Complete") || has_condition(one, "Failed") || contents.is_awaited(name(one)))
+            let has_ended = has_condition(one, "Complete") || has_condition(one, "Failed");
+            object::runs_once(one) || (is_job(one) && (has_ended || contents.is_awaited(name(one))))
         };
         let mut workloads = args.services.iter().map(|service| workload(live, service)).collect::<Result<Vec<_>>>()?;
         if let Some(job) = workloads.iter().copied().find(runs_once) {
