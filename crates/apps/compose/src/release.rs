@@ -8,7 +8,7 @@ use super::service::{IMAGE_VOLUME, Translated};
 use super::{Model, NAME, Options, earlier_workload, object, running};
 use anyhow::Result;
 use inventory::Inventory;
-use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, WorkloadKind};
+use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, MIN_READY_SECONDS, WorkloadKind};
 use objects::views::{
     Container, ContainerPort, Deployment, Object, PodSpec, PodTemplateSpec, Probe, Secret, Service, ServicePort,
     ServiceType,
@@ -26,6 +26,8 @@ pub const VERSION: &str = "deploy.balsa.dev/version";
 const UNPUBLISHED: &str = "deploy.balsa.dev/unpublished";
 /// A new version must stay up this long before it counts as working.
 pub const STEADY_SECONDS: u64 = 5;
+/// A pod's conditions have whole seconds, so a controller can count up to one too many.
+const PROBATION_SECONDS: u64 = STEADY_SECONDS + 1;
 /// A stopping pod keeps serving until every node has withdrawn its endpoint.
 const DRAIN_SECONDS: u32 = 2;
 
@@ -191,8 +193,7 @@ fn path_probe(path: &str, port: u16, host: Option<&str>) -> Value {
 
 fn set_strategy(service: &mut Translated, container: &mut Value) {
     let workload = &mut service.workload;
-    // A pod's conditions have whole seconds, so the controller can count up to one too many.
-    Deployment::edit(workload).spec().min_ready_seconds().set(STEADY_SECONDS + 1);
+    Deployment::edit(workload).spec().min_ready_seconds().set(PROBATION_SECONDS);
     if !is_exclusive(Deployment::of(workload).spec().template().spec()) {
         let field = if service.kind == WorkloadKind::DaemonSet { "spec.updateStrategy" } else { "spec.strategy" };
         workload
@@ -297,6 +298,9 @@ fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
     remove_unused_volume(workload, definition, earlier_workload(cluster, &model.namespace, &service.parts.name));
     let version = version_of(workload);
     Deployment::edit(workload).spec().template().metadata().annotations().insert(VERSION, version);
+    for object in service.parts.objects.iter_mut().filter(|object| Object::of(object).kind() == "Service") {
+        Object::edit(object).metadata().annotations().insert(MIN_READY_SECONDS, PROBATION_SECONDS.to_string());
+    }
     for object in service.parts.objects.iter_mut().chain([workload]) {
         Object::edit(object).metadata().annotations().insert(SERVICE, service.parts.service.as_str());
     }

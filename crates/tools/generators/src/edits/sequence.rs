@@ -1,7 +1,7 @@
 //! Deploys each edit, and checks the result.
 
 use crate::edits::edit::Editor;
-use crate::edits::project::{Entrance, Fault, Project, Role, STOCK_TAGS};
+use crate::edits::project::{Entrance, Project, Role, STOCK_TAGS};
 use std::collections::{BTreeMap, BTreeSet};
 use stdx::Rng;
 
@@ -157,15 +157,9 @@ impl Tracked {
                     .chain(old_service)
                     .map(|one| one.page(&self.stock)),
             );
-            let is_new = page.as_deref().is_some_and(|page| {
-                new_pages.iter().any(|new| split(page).0 == new || page.contains("listen-and-crash"))
-            });
-            // A new version receives connections once it listens. Only the proxy can repeat those that its crash ends.
-            let has_met_the_crash = page.is_none()
-                && matches!(entrance, Entrance::Port(_))
-                && self.files.services[wanted[entrance]].fault == Some(Fault::ListensAndCrashes);
+            let is_new = page.as_deref().is_some_and(|page| new_pages.iter().any(|new| split(page).0 == new));
             require!(
-                *page == before[entrance] || is_new || has_met_the_crash,
+                *page == before[entrance] || is_new,
                 "meanwhile, {entrance:?} returned {page:?}, and not {:?} or {new_pages:?}",
                 before[entrance]
             );
