@@ -4,6 +4,7 @@ pub mod backends;
 pub mod builds;
 mod claims;
 mod container;
+mod dockerfile;
 mod extensions;
 mod fields;
 mod files;
@@ -63,6 +64,8 @@ pub struct Options {
     /// Of the host that runs the command.
     pub host_name: String,
     pub is_stopped: bool,
+    /// For a lone Dockerfile.
+    pub published: Vec<u16>,
 }
 
 #[derive(Debug, Default)]

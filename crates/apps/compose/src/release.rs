@@ -5,7 +5,7 @@ use super::backends::{self, Backends};
 use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, VOLUMES, has_own_command};
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
-use super::{Model, NAME, Options, earlier_workload, object, running};
+use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running};
 use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, MIN_READY_SECONDS, WorkloadKind};
@@ -56,8 +56,7 @@ fn is_unpublished(model: &Model, routes: &[Route], cluster: &Inventory) -> bool 
 }
 
 /// Without `restart`, a service that shows no sign of being a server runs once, as in Docker.
-fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
-    let publishes_exposed = model.files.is_empty() && !is_unpublished(model, routes, cluster);
+fn mark_servers(model: &mut Model, routes: &[Route]) {
     let services = model.services_mut();
     let one_off =
         services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition == Condition::Complete);
@@ -80,10 +79,6 @@ fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
             && let Some(keys) = service.as_object_mut()
         {
             keys.insert("healthcheck".into(), check);
-        }
-        if publishes_exposed {
-            service
-                .set("ports", Value::from_iter(tcp_ports(service).iter().map(|port| format!("{0}:{0}", port.target))));
         }
     }
 }
@@ -313,7 +308,10 @@ pub fn translate(
     cluster: &Inventory,
     options: &Options,
 ) -> Result<DeployTranslation> {
-    mark_servers(model, routes, cluster);
+    mark_servers(model, routes);
+    if model.files.is_empty() && !is_unpublished(model, routes, cluster) {
+        dockerfile::publish(model, &options.published, cluster)?;
+    }
     let (backends, mut dependencies) = (Backends::assign(routes, &model.namespace, cluster), BTreeMap::new());
     let additions = Additions { routes, backends: &backends, health_paths, cluster };
     let translation = super::translate_with(model, cluster, options, |service| {

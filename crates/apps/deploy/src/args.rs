@@ -26,6 +26,10 @@ pub struct Args {
     /// Remove all of the project's hosts.
     #[arg(long, conflicts_with_all = ["host", "remove_host"])]
     pub(crate) no_host: bool,
+    /// For a Dockerfile without a host: the port to publish. It is kept for later runs. Defaults to the only port that the image
+    /// exposes, or to its only customary HTTP port. Can be repeated.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) publish: Vec<u16>,
     /// Store a variable in the cluster, for one service or for all that the project builds. Without a value, it is read from
     /// the environment. Can be repeated.
     #[arg(short, long, value_name = "[SERVICE:]NAME[=VALUE]")]

@@ -193,6 +193,10 @@ fn read_request(
         .into_iter()
         .for_each(|all| all.retain(|name, _| !name.starts_with("COMPOSE_")));
     let located = locate(&source)?;
+    ensure!(
+        args.publish.is_empty() || located.is_dockerfile(),
+        "--publish is for a Dockerfile; use `ports` in a Compose file"
+    );
     let origin = Origin::of(&located.directory);
     let mut model =
         located.load().with_context(|| source.files.first().unwrap_or(&source.path).display().to_string())?;
@@ -202,7 +206,11 @@ fn read_request(
         node: args.node.clone(),
         host_name: origin.host.clone(),
         is_stopped: false,
+        published: args.publish.clone(),
     };
+    if let (true, Some(earlier)) = (args.publish.is_empty(), history.intended()) {
+        options.published.clone_from(&earlier.contents.published);
+    }
     let selected = model.select(names, &mut options)?;
     let hosts =
         hosts::Changes { added: args.host.clone(), removed: args.remove_host.clone(), removes_all: args.no_host };

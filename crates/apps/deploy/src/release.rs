@@ -64,6 +64,8 @@ pub(crate) struct ReleaseSpec {
     pub(crate) images: BTreeMap<String, Resolved>,
     /// The variables that the files used and that had a value.
     pub(crate) interpolated: BTreeSet<String>,
+    /// The values of `--publish`.
+    pub(crate) published: Vec<u16>,
     /// The Jobs that were still running when the release succeeded. They are services without a restart policy.
     pub(crate) lasting_jobs: BTreeSet<String>,
 }

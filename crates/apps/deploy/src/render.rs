@@ -276,6 +276,7 @@ pub(crate) fn render(input: &Input, live: LiveState) -> Result<RenderOutput> {
     contents.hosts = contents.objects.iter().filter_map(remember).collect();
     (contents.dependencies, contents.health_paths) = (dependencies, health_paths);
     (contents.variables, contents.images) = (input.variables.clone(), input.images.clone());
+    contents.published.clone_from(&input.options.published);
     contents.interpolated.clone_from(input.model.used_variables());
     rendered.check_health_paths()?;
     Ok(rendered)

@@ -108,6 +108,7 @@ async fn read_compose(args: &Args, target: Option<&Target>, cluster: &mut Invent
         node: args.node.clone(),
         host_name: nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
         is_stopped: args.stopped || (args.output == Format::Yaml && !args.apply),
+        published: Vec::new(),
     };
     compose::translate(&model, cluster, &options).map(Report::from)
 }
