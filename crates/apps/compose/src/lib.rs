@@ -9,6 +9,7 @@ mod extensions;
 mod fields;
 mod files;
 pub mod images;
+pub mod isolation;
 mod load;
 mod mounts;
 mod network;
@@ -28,7 +29,6 @@ pub use claims::{SCHEDULED_BY_FILE, is_volume_of};
 pub use fields::label;
 pub use load::variables::Variables;
 pub use load::{Located, Model, Source, is_project, read_env_file};
-pub use network::{NETWORK, network_peers};
 
 use anyhow::{Result, ensure};
 use claims::{Claims, Origin};
@@ -90,6 +90,7 @@ struct Project<'a> {
     /// Services whose completion another one waits for.
     awaited: BTreeSet<String>,
     has_several_networks: bool,
+    neighbors: isolation::Neighbors,
     /// Every worker of the target implements `objects::compose`.
     has_containerd: bool,
 }
@@ -203,12 +204,6 @@ impl Project<'_> {
             Category::Translated,
             "a VOLUME that only an image declares lasts as long as its pod; --apply lists each",
         );
-        if !self.has_several_networks {
-            entry.note(
-                Category::Translated,
-                "pods of other namespaces can reach its services, unless you add a NetworkPolicy",
-            );
-        }
         let (mut top, mut notes) = (Fields::of("", self.model.document.clone()), self.claims.notes.clone());
         if !top.take("version").is_null() {
             entry.note(Category::Translated, "version has no effect, as in Docker");
@@ -221,6 +216,9 @@ impl Project<'_> {
         ];
         for (section, keys) in applied {
             for (name, mut definition) in top.pairs(section) {
+                if section == "networks" && isolation::external_label(self.model, &name).is_some() {
+                    drop(["external", "name"].map(|key| definition.remove_at(key)));
+                }
                 keys.iter().for_each(|key| drop(definition.remove_at(key)));
                 if ["local", "bridge"].contains(&definition.text("driver")) {
                     definition.remove_at("driver");
@@ -339,6 +337,7 @@ fn translate_with(
         kinds: BTreeMap::new(),
         awaited: awaited.map(|(name, _)| name.into()).collect(),
         has_several_networks: BTreeSet::from_iter(services.values().flat_map(network::networks_of)).len() > 1,
+        neighbors: isolation::Neighbors::of(&model.name, &model.namespace, cluster),
         has_containerd: cluster.all_workers_have(&Feature::ImageContents.capability()),
     };
     let mut translated = Vec::new();

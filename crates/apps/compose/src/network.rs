@@ -1,18 +1,17 @@
 //! The Services and the NetworkPolicy of a Compose service. Pure.
 
 use super::fields::{Fields, is_true, label, scalar};
+use super::isolation::{self, NETWORK};
 use super::ports::{self, Port};
 use super::service::Parts;
 use super::{NAME, Project, object};
 use anyhow::Result;
 use objects::compose::{ALL_PORTS, DNS_NAMES, DNS_NAMES_MAX, PREFER_READY, is_dns_name};
 use objects::kinds::net::texts;
-use objects::views::{NetworkPolicySpec, Service, ServicePort, ServiceType};
+use objects::views::{Service, ServiceType};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With a slash and the name of a network, a label of the pods in it.
-pub const NETWORK: &str = "network.compose.balsa.dev";
 const ALIAS: &str = "alias.compose.balsa.dev";
 /// A Service with a cluster IP must list a port.
 const PLACEHOLDER_PORT: u16 = 9;
@@ -36,12 +35,6 @@ pub(crate) fn aliases(services: &BTreeMap<String, Value>) -> BTreeMap<String, BT
         }
     }
     all
-}
-
-/// The peers of a NetworkPolicy for the networks of a pod.
-pub fn network_peers(pod: objects::views::PodTemplateSpec) -> Vec<Value> {
-    let networks = pod.metadata().labels().keys().filter(|key| key.starts_with(NETWORK));
-    networks.map(|key| json!({"podSelector": {"matchLabels": {key: "true"}}})).collect()
 }
 
 fn service_ports<'a>(ports: impl Iterator<Item = (u16, &'a Port)>) -> Vec<Value> {
@@ -81,22 +74,21 @@ fn host_name(project: &Project, name: &str, selector: &Value, ports: &[Value]) -
     service
 }
 
-fn policy(name: &str, peers: Vec<Value>, published: &[Value], is_internal: bool) -> Value {
-    let mut rules = vec![json!({"from": peers}), json!({"from": [crate::peers::proxy_peer()]})];
-    if !published.is_empty() {
-        let open = published
-            .iter()
-            .map(ServicePort::of)
-            .map(|port| json!({"port": port.target_port(), "protocol": port.member("protocol")}));
-        rules.push(json!({"ports": Value::from_iter(open)}));
+/// Adds the labels of a service's networks, and returns the peers that may connect to it.
+///
+/// With one network, the pods that a user adds to the namespace are peers too, such as a CronJob for dumps.
+fn join_networks(project: &Project, definition: &Value, labels: &mut Value) -> Vec<Value> {
+    let mut peers = Vec::new();
+    for network in networks_of(definition) {
+        let key = format!("{NETWORK}/{}", label(network));
+        peers.extend(project.neighbors.peers(if project.has_several_networks { Some(&key) } else { None }));
+        labels.object("").insert(key, "true".into());
+        if let Some(key) = isolation::external_label(project.model, network) {
+            peers.push(isolation::external_peer(&key));
+            labels.object("").insert(key, "true".into());
+        }
     }
-    let mut spec = json!({"podSelector": {"matchLabels": {NAME: name}}, "ingress": rules});
-    if is_internal {
-        NetworkPolicySpec::edit(&mut spec)
-            .egress()
-            .set(json!([{"to": peers}, {"to": [crate::peers::system_peer("k8s-app", "kube-dns")]}]));
-    }
-    object("networking.k8s.io/v1", "NetworkPolicy", name, spec)
+    peers
 }
 
 fn ports_of(definition: &Value, fields: &mut Fields, parts: &mut Parts) -> Result<Vec<Port>> {
@@ -116,12 +108,9 @@ fn ports_of(definition: &Value, fields: &mut Fields, parts: &mut Parts) -> Resul
 /// Returns the labels that the pods need.
 pub(crate) fn connect(project: &Project, definition: &Value, fields: &mut Fields, parts: &mut Parts) -> Result<Value> {
     let (ports, name) = (ports_of(definition, fields, parts)?, parts.name.clone());
-    let (mut labels, selector, mut peers) = (json!({NAME: name}), json!({NAME: name}), Vec::new());
-    for network in networks_of(definition) {
-        let key = format!("{NETWORK}/{}", label(network));
-        peers.push(json!({"podSelector": {"matchLabels": {&key: "true"}}}));
-        labels.object("").insert(key, "true".into());
-    }
+    let selector = json!({NAME: name});
+    let mut labels = selector.clone();
+    let peers = join_networks(project, definition, &mut labels);
     for mut settings in fields.pairs("networks").into_values().map(|settings| Fields::of("networks.", settings)) {
         drop(settings.take("aliases"));
         parts.unsupported.extend(settings.unsupported());
@@ -157,9 +146,7 @@ pub(crate) fn connect(project: &Project, definition: &Value, fields: &mut Fields
         parts.notes.push("as in Docker, no port is published from an internal network or the host's network".into());
         outside.clear();
     }
-    if project.has_several_networks || is_internal {
-        parts.objects.push(policy(&name, peers, &outside, is_internal));
-    }
+    parts.objects.push(isolation::policy(&name, &peers, &outside, is_internal));
     if !outside.is_empty() {
         let mut published = service(&format!("{name}-published"), &selector, &outside);
         Service::edit(&mut published).spec().type_().set(ServiceType::LoadBalancer);

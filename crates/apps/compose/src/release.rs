@@ -3,6 +3,7 @@
 use super::Translation;
 use super::backends::{self, Backends};
 use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, VOLUMES, has_own_command};
+use super::isolation::PROJECT_LABEL;
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
 use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running};
@@ -225,22 +226,31 @@ fn version_of(workload: &Value) -> String {
     short_digest(&Deployment::of(workload).spec().template().tree())
 }
 
-/// Removes the `emptyDir` for an image's `VOLUME` if nothing can be in it, because `kubectl drain` refuses to evict such a
-/// pod. A workload that has it and is otherwise unchanged keeps it, so that its pods do not restart.
-fn remove_unused_volume(workload: &mut Value, definition: &Value, earlier: Option<&Value>) {
+/// Removes the `emptyDir` for an image's `VOLUME` if nothing can be in it, because `kubectl drain` refuses to evict such a pod.
+fn remove_unused_volume(workload: &mut Value, definition: &Value) {
     let Some(declared) = definition.get(VOLUMES).and_then(Value::as_array) else { return };
     let template = Deployment::of(workload).spec().template();
     let mounts = template.spec().containers().first().unwrap_or_default().volume_mounts();
     let is_mounted = |path: &str| mounts.iter().any(|mount| Path::new("/").join(path) == Path::new(mount.mount_path()));
-    let running = earlier.and_then(|earlier| Deployment::of(earlier).spec().template().annotation(VERSION));
-    let is_unchanged = running.is_some_and(|version| version.starts_with(&version_of(workload)));
-    if is_unchanged || !declared.iter().filter_map(Value::as_str).all(is_mounted) {
+    if !declared.iter().filter_map(Value::as_str).all(is_mounted) {
         return;
     }
     let used = template.spec().volumes().iter().filter(|volume| volume.name() != IMAGE_VOLUME);
     let used = Value::from_iter(used.map(|volume| volume.to_value()));
     Deployment::edit(workload).spec().template().spec().volumes().set(used);
     Deployment::edit(workload).spec().template().metadata().annotations().members_mut().remove(DECLARED_VOLUMES);
+}
+
+/// Makes the changes that Balsa 0.6 did not make. A workload of 0.6 that is otherwise unchanged keeps its pods.
+fn modernize(service: &mut Translated, model: &Model, cluster: &Inventory) {
+    let workload = &mut service.workload;
+    let earlier = earlier_workload(cluster, &model.namespace, &service.parts.name);
+    let running = earlier.and_then(|earlier| Deployment::of(earlier).spec().template().annotation(VERSION));
+    if running.is_some_and(|version| version.starts_with(&version_of(workload))) {
+        return;
+    }
+    remove_unused_volume(workload, model.service(&service.parts.service));
+    Deployment::edit(workload).spec().template().metadata().labels().insert(PROJECT_LABEL, super::label(&model.name));
 }
 
 fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
@@ -290,7 +300,8 @@ fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {
             Deployment::edit(workload).metadata().annotations().insert(UNPUBLISHED, "true");
         }
     }
-    remove_unused_volume(workload, definition, earlier_workload(cluster, &model.namespace, &service.parts.name));
+    modernize(service, model, cluster);
+    let workload = &mut service.workload;
     let version = version_of(workload);
     Deployment::edit(workload).spec().template().metadata().annotations().insert(VERSION, version);
     for object in service.parts.objects.iter_mut().filter(|object| Object::of(object).kind() == "Service") {

@@ -87,6 +87,9 @@ pub(crate) struct Allowed {
     /// Replace a pod although it has data that is in no volume of the project.
     #[arg(long)]
     pub(crate) erase_data: bool,
+    /// Isolate a project that was open to all pods, although that cuts off a client.
+    #[arg(long)]
+    pub(crate) isolate: bool,
 }
 
 /// How a release is made.

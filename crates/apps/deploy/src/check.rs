@@ -12,7 +12,7 @@ use objects::views::{Container, Object, Pod, Workload};
 use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::try_pod_response::Image;
-use protos::observe::{Placement, PlanRequest, TryPodRequest, TryPodResponse};
+use protos::observe::{ClientsRequest, ClientsResponse, Placement, PlanRequest, TryPodRequest, TryPodResponse};
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -57,6 +57,17 @@ pub(crate) async fn try_pod(project: &Project, live: LiveState<'_>, trial: Trial
     let client = project.cluster.grpc();
     let response = client.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await;
     response.map_err(|error| anyhow!("its pod would be rejected: {error}"))
+}
+
+/// A failure counts as an unchecked node, so that the guard stays closed.
+pub(crate) async fn clients(project: &Project) -> ClientsResponse {
+    let request = ClientsRequest { namespace: project.namespace.clone() };
+    let client = project.cluster.grpc();
+    let response = client.call(async |channel| ObserveClient::new(channel).clients(request.clone()).await).await;
+    response.unwrap_or_else(|error| {
+        let unchecked_nodes = [("the nodes".into(), error.to_string())].into();
+        ClientsResponse { unchecked_nodes, ..ClientsResponse::default() }
+    })
 }
 
 /// The text of a header such as `299 - "text"`.

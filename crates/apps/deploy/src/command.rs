@@ -13,7 +13,7 @@ use crate::render::{self, Input, RenderOutput};
 use crate::stock::Resolver;
 use crate::transaction::{self, PlannedRelease, Transaction};
 use crate::variables::{Assignment, Variables};
-use crate::{guards, hosts, nodes, warn};
+use crate::{guards, hosts, isolation, nodes, warn};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
@@ -277,7 +277,12 @@ async fn prepare(
         failures: resolution.failures,
         warnings: [nodes::warnings(live.cluster), resolution.warnings].concat(),
     };
-    transaction.check(&change, request.obstacles(&change, history, live, args.allowed), findings).await?;
+    let mut obstacles = request.obstacles(&change, history, live, args.allowed);
+    if !args.allowed.isolate && !isolation::newly_isolated(&change.plan, live).is_empty() {
+        let clients = crate::check::clients(transaction.project).await;
+        obstacles.extend(isolation::obstacles(&change.plan, &change.wanted.contents, live, &clients));
+    }
+    transaction.check(&change, obstacles, findings).await?;
     Ok(change)
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether NetworkPolicies allow one TCP connection. This is for connections that Balsa makes on behalf of a
+//! Decides whether NetworkPolicies allow one connection. This is for connections that Balsa makes on behalf of a
 //! namespace, which no rule in the kernel attributes to it.
 //!
 //! Rules: kubernetes.io/docs/concepts/services-networking/network-policies.
@@ -33,13 +33,13 @@ fn is_peer(peer: &PolicyPeer, namespace: &str, other: &Party) -> bool {
     })
 }
 
-fn is_port(listed: &PolicyPort, destination: &Pod, port: u16) -> bool {
-    if listed.protocol != Protocol::Tcp {
+fn is_port(listed: &PolicyPort, destination: &Pod, port: u16, protocol: Protocol) -> bool {
+    if listed.protocol != protocol {
         return false;
     }
     if let Some(name) = listed.port.as_str() {
         let mut named = destination.named_ports.iter();
-        return named.any(|own| own.name == name && own.protocol == Protocol::Tcp && own.port == port);
+        return named.any(|own| own.name == name && own.protocol == protocol && own.port == port);
     }
     match listed.port.as_u64() {
         Some(first) => (first..=listed.end_port.map_or(first, u64::from)).contains(&port.into()),
@@ -47,8 +47,12 @@ fn is_port(listed: &PolicyPort, destination: &Pod, port: u16) -> bool {
     }
 }
 
-/// Whether `from` may connect to `port` of `to`.
+/// Whether `from` may connect to the TCP port `port` of `to`.
 pub fn allows(from: &Party, to: &Party, port: u16) -> bool {
+    allows_over(from, to, port, Protocol::Tcp)
+}
+
+pub fn allows_over(from: &Party, to: &Party, port: u16, protocol: Protocol) -> bool {
     let passes = |own: &Party, ty: &str, rules: fn(&Policy) -> &Vec<PolicyRule>, other: &Party| {
         let isolates = |policy: &&Policy| {
             policy.policy_types.iter().any(|listed| listed == ty)
@@ -56,7 +60,7 @@ pub fn allows(from: &Party, to: &Party, port: u16) -> bool {
         };
         let matches = |rule: &PolicyRule| {
             (rule.peers.is_empty() || rule.peers.iter().any(|peer| is_peer(peer, own.namespace, other)))
-                && (rule.ports.is_empty() || rule.ports.iter().any(|listed| is_port(listed, to.pod, port)))
+                && (rule.ports.is_empty() || rule.ports.iter().any(|listed| is_port(listed, to.pod, port, protocol)))
         };
         let isolating: Vec<&Policy> = own.policies.iter().filter(isolates).collect();
         isolating.is_empty() || isolating.into_iter().flat_map(rules).any(matches)

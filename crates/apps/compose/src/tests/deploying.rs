@@ -290,7 +290,14 @@ fn a_pod_has_an_empty_dir_only_if_its_image_can_have_data_there() {
 
 #[test]
 fn a_pod_does_not_restart_only_to_lose_an_unused_empty_dir() {
-    let (first, _) = with_stock_image(None, "restart: always", "db@sha256:1", "");
+    let (mut first, _) = with_stock_image(None, "restart: always", "db@sha256:1", "");
+    // As Balsa 0.6 wrote it.
+    let entry = first.translation.entries.iter_mut().find(|entry| entry.kind == "Deployment").unwrap();
+    let template = &mut entry.object.as_mut().unwrap()["spec"]["template"];
+    template.object("metadata.labels").remove(isolation::PROJECT_LABEL);
+    template.object("metadata.annotations").remove(release::VERSION);
+    let version = release::short_digest(template);
+    template.object("metadata.annotations").insert(release::VERSION.into(), version.into());
     let (same, has_it) = with_stock_image(Some(&first), "restart: always", "db@sha256:1", "1");
     assert!(has_it);
     assert_eq!(find(&same, "Deployment", "db"), find(&first, "Deployment", "db"));

@@ -13,7 +13,7 @@ use crate::plan::{Mode, Plan};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::render::DesiredState;
 use crate::transaction::{self, PlannedRelease, Transaction};
-use crate::{baseline, guards, merge, retention};
+use crate::{baseline, guards, isolation, merge, retention};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::output::{Format, print_table};
 use cli_support::text::printable;
@@ -214,6 +214,7 @@ pub(crate) fn with_current_hosts(
         }
     }
     restored.objects.extend(kept);
+    isolation::keep(&mut restored, live);
     Ok(restored)
 }
 

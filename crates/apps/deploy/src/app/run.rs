@@ -64,7 +64,7 @@ fn literal(word: &str) -> String {
 
 fn pod(workload: &Value, args: &Args, streams: Streams, variables: &[Assignment], name: &str) -> Value {
     let template = Workload::of(workload).spec().template();
-    let networks = template.metadata().labels().iter().filter(|(key, _)| key.starts_with(compose::NETWORK));
+    let networks = template.metadata().labels().iter().filter(|(key, _)| compose::isolation::is_network_label(key));
     let labels = Value::from_iter(networks.chain([(RUN, name)]));
     let metadata = json!({"name": name, "labels": labels, "annotations": template.metadata().annotations()});
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec()});

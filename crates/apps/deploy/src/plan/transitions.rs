@@ -4,7 +4,7 @@ use crate::merge;
 use crate::object::{LiveState, name};
 use crate::render::DesiredState;
 use compose::backends::workload_name;
-use compose::network_peers;
+use compose::isolation::network_peers;
 use objects::views::{NetworkPolicy, Service, Workload};
 use objects::{Value, json};
 

@@ -2,5 +2,6 @@
 
 mod cluster;
 mod generated;
+mod isolation;
 mod scenarios;
 mod world;

@@ -6,11 +6,13 @@ use crate::release::{Action, ReleaseState};
 use generators::edits::{self, Entrance, Run, World as _};
 use objects::{Value, ValueExt};
 
-const WEB: &str = "web: {build: web, command: [a], expose: [80], environment: {ID: web, VALUE: 0, PORT: 80}}";
-const DB: &str = "db: {image: db, command: [a], ports: ['5432:80'], environment: {ID: db, VALUE: 0, PORT: 80}}";
-const MIGRATE: &str = "migrate: {build: web, command: [migrate], depends_on: [db]}";
+pub(super) const WEB: &str =
+    "web: {build: web, command: [a], expose: [80], environment: {ID: web, VALUE: 0, PORT: 80}}";
+pub(super) const DB: &str =
+    "db: {image: db, command: [a], ports: ['5432:80'], environment: {ID: db, VALUE: 0, PORT: 80}}";
+pub(super) const MIGRATE: &str = "migrate: {build: web, command: [migrate], depends_on: [db]}";
 
-fn world() -> World {
+pub(super) fn world() -> World {
     let mut world = World::new(false);
     world.tags.insert("db".into(), 1);
     edits::write_image(&world.path("shop").join("web"), "1", "").unwrap();
@@ -18,7 +20,7 @@ fn world() -> World {
 }
 
 /// Returns the output, after `ok` or `failed`.
-fn deploy(world: &mut World, services: &[&str], flags: &str) -> String {
+pub(super) fn deploy(world: &mut World, services: &[&str], flags: &str) -> String {
     std::fs::write(world.path("shop").join("compose.yaml"), format!("services: {{{}}}", services.join(", "))).unwrap();
     let outcome =
         world.deploy("shop", &Run { flags: flags.split_whitespace().map(String::from).collect(), ..Run::default() });
@@ -26,13 +28,13 @@ fn deploy(world: &mut World, services: &[&str], flags: &str) -> String {
 }
 
 #[track_caller]
-fn check(world: &mut World, services: &[&str], flags: &str, expected: &str) {
+pub(super) fn check(world: &mut World, services: &[&str], flags: &str, expected: &str) {
     let output = deploy(world, services, flags);
     let (result, text) = expected.split_once(' ').unwrap_or((expected, ""));
     assert!(output.starts_with(result) && output.contains(text), "{output}");
 }
 
-fn site(world: &mut World) -> String {
+pub(super) fn site(world: &mut World) -> String {
     world.page("shop", &Entrance::Host("shop.test".into())).unwrap_or_default()
 }
 

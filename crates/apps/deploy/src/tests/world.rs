@@ -30,6 +30,8 @@ pub(super) struct World {
     pub(super) origin: Origin,
     /// Changes each plan, to plant a fault.
     pub(super) tamper: fn(&mut Plan),
+    /// What the masters would report.
+    pub(super) clients: protos::observe::ClientsResponse,
     /// The pairs of services that reach each other in the files of each project.
     pairs: BTreeMap<String, BTreeSet<(String, String)>>,
 }
@@ -67,6 +69,7 @@ impl World {
             tags: BTreeMap::new(),
             origin: Origin::default(),
             tamper: |_| {},
+            clients: Default::default(),
             pairs: BTreeMap::new(),
         }
     }
@@ -138,11 +141,15 @@ impl World {
             remove_orphans: command.has("--remove-orphans"),
             take_over: command.has("--take-over"),
             erase_data: command.has("--erase-data"),
+            isolate: command.has("--isolate"),
         };
         let conflicts =
             ports::conflicts(&change.wanted, live, if self.cluster.has_pool { Pool::Configured } else { Pool::Absent });
-        let obstacles =
+        let mut obstacles =
             [request.obstacles(&change, history, live, allowed), change.plan.obstacles.clone(), conflicts].concat();
+        if !allowed.isolate {
+            obstacles.extend(crate::isolation::obstacles(&change.plan, &change.wanted.contents, live, &self.clients));
+        }
         ensure!(obstacles.is_empty(), "{}", obstacles.join("\n"));
         (self.tamper)(&mut change.plan);
         Ok(change)

@@ -90,7 +90,9 @@ fn services_become_workloads_with_their_names_and_networks() {
     assert_eq!(object("Deployment", "db").unwrap()["spec"]["strategy"]["type"], "Recreate");
     assert_eq!(object("Service", "db").unwrap()["spec"]["publishNotReadyAddresses"], true);
     assert_eq!(object("Job", "named").unwrap()["spec"]["template"].annotation(objects::compose::USER), Some("app"));
-    let from_back = json!([{"from": [{"podSelector": {"matchLabels": {"network.compose.balsa.dev/back": "true"}}}]}, {"from": [compose::peers::proxy_peer()]}]);
+    let neighbors = compose::isolation::Neighbors::of("shop", "shop", &Inventory::default());
+    let in_back = neighbors.peers(Some("network.compose.balsa.dev/back"));
+    let from_back = json!([{"from": in_back}, {"from": [compose::peers::proxy_peer()]}]);
     assert_eq!(object("NetworkPolicy", "db").unwrap()["spec"]["ingress"], from_back);
 }
 
