@@ -3,6 +3,7 @@
 pub mod backends;
 pub mod builds;
 mod claims;
+pub mod colocation;
 mod container;
 mod dockerfile;
 mod extensions;
@@ -42,6 +43,7 @@ use objects::features::Feature;
 use objects::kinds::net::texts;
 use objects::views::{Deployment, Object};
 use objects::{Value, ValueExt, json};
+use placement::{Pins, Placer};
 use service::Translated;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -56,7 +58,7 @@ pub const NAME: &str = "app.kubernetes.io/name";
 const OWNER: &str = "x-owner";
 const SERVICES_MAX: usize = 1_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Options {
     pub profiles: Vec<String>,
     /// For data that is not yet on a node.
@@ -314,7 +316,7 @@ impl Project<'_> {
 }
 
 pub fn translate(model: &Model, cluster: &Inventory, options: &Options) -> Result<Translation> {
-    translate_with(model, cluster, options, |_| {})
+    translate_with(model, cluster, options, Pins::All, |_| {})
 }
 
 /// `adjust` changes each service after it is placed.
@@ -322,6 +324,7 @@ fn translate_with(
     model: &Model,
     cluster: &Inventory,
     options: &Options,
+    pins: Pins,
     adjust: impl FnMut(&mut Translated),
 ) -> Result<Translation> {
     claims::check_origins(&model.namespace, cluster)?;
@@ -354,7 +357,7 @@ fn translate_with(
             }
         }
     }
-    placement::place(&mut translated, &model.namespace, cluster, options);
+    Placer { namespace: &model.namespace, cluster, options, pins }.place(&mut translated);
     translated.iter_mut().for_each(adjust);
     let mut report = project.report(translated, cluster, options);
     report.entries.extend(left_out);

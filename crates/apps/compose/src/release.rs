@@ -4,6 +4,7 @@ use super::Translation;
 use super::backends::{self, Backends};
 use super::images::{ARCHITECTURES, HEALTHCHECK, RESOLVED, VOLUMES, has_own_command};
 use super::isolation::PROJECT_LABEL;
+use super::placement::Pins;
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
 use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running};
@@ -89,7 +90,7 @@ pub fn is_exclusive(spec: PodSpec) -> bool {
     let mounts = inventory::pods::containers(spec).flat_map(|container| container.volume_mounts());
     let written = BTreeSet::from_iter(mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()));
     let volumes = Vec::from_iter(spec.volumes().iter().filter(|volume| written.contains(volume.name())));
-    spec.host_network() || !super::placement::data_of(&json!({"volumes": volumes})).is_empty()
+    spec.host_network() || !super::colocation::data_of(PodSpec::of(&json!({"volumes": volumes}))).is_empty()
 }
 
 fn take_dependencies(template: &mut Value) -> Vec<Dependency> {
@@ -325,7 +326,7 @@ pub fn translate(
     }
     let (backends, mut dependencies) = (Backends::assign(routes, &model.namespace, cluster), BTreeMap::new());
     let additions = Additions { routes, backends: &backends, health_paths, cluster };
-    let translation = super::translate_with(model, cluster, options, |service| {
+    let translation = super::translate_with(model, cluster, options, Pins::OnlyHostPaths, |service| {
         let awaited = service.workload.pointer_mut("/spec/template").map(take_dependencies).unwrap_or_default();
         dependencies.insert(service.parts.name.clone(), awaited);
         adjust(service, model, &additions);

@@ -211,7 +211,7 @@ pub(crate) fn workload(
     let (name, is_global) = (parts.name.clone(), mode.as_deref() == Some("global"));
     let (selector, has_data) = (
         json!({"matchLabels": {NAME: name}}),
-        !super::placement::data_of(&PodTemplateSpec::of(&template).spec().tree()).is_empty(),
+        !super::colocation::data_of(PodTemplateSpec::of(&template).spec()).is_empty(),
     );
     if replicas == 1 && !is_global {
         // A program that listens on its service's name must find its own address there.

@@ -157,6 +157,7 @@ impl RollbackTarget {
             baseline.contents.objects.retain(|object| kind(object) != Kind::NetworkPolicy || !is_replaced(object));
             baseline.contents.objects.extend(policies.into_iter().map(merge::applied));
         }
+        compose::colocation::unpin(&mut baseline.contents.objects);
         baseline
     }
 
@@ -186,6 +187,7 @@ impl RollbackTarget {
         for object in &mut contents.objects {
             Object::edit(object).metadata().annotations().insert(object::PROJECT, live.project);
         }
+        compose::colocation::unpin(&mut contents.objects);
         contents.dependencies.clone_from(&wanted.contents.dependencies);
         contents.lasting_jobs = lasting_jobs(&contents, live);
         Some(RollbackTarget { contents, number: None, held: Vec::new() })

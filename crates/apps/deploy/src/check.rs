@@ -124,9 +124,8 @@ impl Checker<'_> {
 
     /// The pods of all changed workloads, in place of their old ones. Returns the placements.
     async fn room(&mut self, workloads: &[&Write]) -> Vec<Placement> {
-        let claims = Vec::from_iter(
-            self.plan.writes().filter(|write| kind(&write.object) == Kind::Claim).map(|write| write.object.clone()),
-        );
+        let claims = self.plan.writes().filter(|write| kind(&write.object) == Kind::Claim);
+        let claims = Vec::from_iter(claims.map(|write| write.body(None)));
         let mut objects = claims.clone();
         let before_commit = self.plan.steps.iter().take_while(|step| !matches!(step, crate::plan::Step::Commit));
         for step in before_commit {

@@ -12,6 +12,7 @@ use objects::{Map, Value, ValueExt, json, registry};
 
 const APPLIED: &str = "deploy.balsa.dev/applied";
 pub(crate) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+const NODE_SELECTOR: &str = "nodeSelector";
 /// The fields of these objects depend on each other, so the wanted one replaces the present one.
 const ATOMIC: [&str; 7] =
     ["strategy", "updateStrategy", "selector", "readinessProbe", "startupProbe", "preStop", "postStart"];
@@ -125,6 +126,13 @@ fn three_way(field: &str, base: &Value, wanted: &Value, live: &Value) -> Value {
             let mut all = Map::from_iter(
                 present.iter().filter(|(key, _)| !is_dropped(key)).map(|(key, value)| (key.clone(), value.clone())),
             );
+            // A user's own constraints stay when the project drops its node.
+            if let (Some(own), Some(selector)) = (base.get(NODE_SELECTOR), present.get(NODE_SELECTOR)) {
+                let others = three_way(NODE_SELECTOR, own, &json!({}), selector);
+                if others != json!({}) {
+                    all.insert(NODE_SELECTOR.into(), others);
+                }
+            }
             for (key, value) in fields {
                 let [base, live] = [base, live].map(|other| other.get(key).unwrap_or(&Value::Null));
                 all.insert(key.clone(), three_way(key, base, value, live));

@@ -155,7 +155,8 @@ impl Release {
         let mut json = Vec::new();
         flate2::read::GzDecoder::new(packed.as_slice()).take(JSON_BYTES_MAX).read_to_end(&mut json)?;
         // The message of a type error would quote the value.
-        let release: Release = serde_json::from_slice(&json).ok().context("its content is not valid")?;
+        let mut release: Release = serde_json::from_slice(&json).ok().context("its content is not valid")?;
+        compose::colocation::unpin(&mut release.contents.objects);
         ensure!(release.number < u32::MAX / 2, "its number is too high");
         Ok(release)
     }

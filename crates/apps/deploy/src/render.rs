@@ -48,6 +48,8 @@ pub(crate) struct DesiredState {
     pub(crate) proxies: Vec<String>,
     /// The directories that are copied into new claims.
     pub(crate) copies: Vec<Volume>,
+    /// What chooses the node of new claims that services share.
+    pub(crate) options: Options,
 }
 
 #[derive(Default)]
@@ -269,6 +271,7 @@ pub(crate) fn render(input: &Input, live: LiveState) -> Result<RenderOutput> {
     rendered.add_untouched(&kept_hosts, live);
     rendered.wanted.proxies = if input.hosts.is_empty() { Vec::new() } else { input.model.proxies() };
     rendered.route_notes = route_notes;
+    rendered.wanted.options = input.options.clone();
     let contents = &mut rendered.wanted.contents;
     let remember = |ingress: &Value| {
         Some(Remembered { annotations: hosts::inherited(ingress, input.known_hosts), ..Remembered::of(ingress)? })

@@ -29,6 +29,12 @@ pub fn template(object: &Value) -> Option<PodTemplateSpec<'_>> {
     }
 }
 
+/// The same for changes. `None` also for a pod.
+pub fn template_mut(workload: &mut Value) -> Option<&mut Value> {
+    let is_scheduled = group_and_kind(workload) == ("batch", "CronJob");
+    workload.pointer_mut(if is_scheduled { "/spec/jobTemplate/spec/template" } else { "/spec/template" })
+}
+
 pub fn spec(object: &Value) -> Option<PodSpec<'_>> {
     template(object).map(PodTemplateSpec::spec)
 }

@@ -200,9 +200,14 @@ fn the_first_of_several_published_ports_is_probed() {
 
 #[test]
 fn a_tenants_second_run_does_not_restart_services_that_share_a_volume() {
-    let services = "a: {build: ., volumes: ['v:/v']}, b: {build: ., volumes: ['v:/v']}";
-    let (_, first) = deployed(services, "", Value::Null).unwrap();
-    assert_eq!(find(&after(&first, project(services)), "Deployment", "a"), find(&first, "Deployment", "a"));
+    for (volumes, has_affinity) in [("['v:/v']", false), ("['v:/v', 'w:/w']", true)] {
+        let services =
+            format!("a: {{image: a, restart: always, volumes: ['v:/v']}}, b: {{image: b, volumes: {volumes}}}");
+        let (_, first) = deployed(&services, "", Value::Null).unwrap();
+        let workload = find(&first, "Deployment", "a");
+        assert_eq!(workload.to_string().contains("podAffinity"), has_affinity);
+        assert_eq!(find(&after(&first, project(&services)), "Deployment", "a"), workload);
+    }
 }
 
 #[test]

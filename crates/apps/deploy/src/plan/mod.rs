@@ -14,12 +14,13 @@ use crate::kind::Kind;
 use crate::merge;
 use crate::object::{self, LiveState, PROJECT, REMOVED_KINDS, is_entrance, is_workload, kind, name, subject};
 use crate::render::DesiredState;
+use compose::colocation;
 use inventory::target::DIGEST;
 use inventory::volume::Volume;
 use objects::compose::Condition;
 use objects::views::Service;
 use objects::{Value, ValueExt, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Mode<'a> {
@@ -75,6 +76,8 @@ struct Planner<'a> {
     leftovers: Vec<&'a Value>,
     /// The changed workloads whose readiness no step reports yet.
     unreported: BTreeSet<String>,
+    /// The node on which each of these claims is created.
+    claim_nodes: BTreeMap<String, String>,
     plan: Plan,
 }
 
@@ -131,6 +134,9 @@ impl<'a> Planner<'a> {
         match kind(object) {
             Kind::Ingress => {
                 json!({"metadata": {"annotations": hosts::inherited(object, &self.wanted.contents.hosts)}})
+            }
+            Kind::Claim if let Some(node) = self.claim_nodes.get(name(object)) => {
+                json!({"metadata": {"annotations": {objects::storage::SELECTED_NODE: node}}})
             }
             _ => Value::Null,
         }
@@ -252,7 +258,14 @@ impl Plan {
     pub(crate) fn of(wanted: &DesiredState, live: LiveState, mode: Mode, ca: Ca) -> Plan {
         let is_touched = |object: &&Value| object::owner(object).is_none_or(|owner| !wanted.untouched.contains(&owner));
         let complete = |object: &Value| {
-            if kind(object) == Kind::Ingress { hosts::secured(object, ca, live.cluster) } else { object.clone() }
+            if kind(object) == Kind::Ingress {
+                return hosts::secured(object, ca, live.cluster);
+            }
+            let mut object = object.clone();
+            if let (Mode::Restore { .. }, Some(present)) = (mode, live.counterpart(&object)) {
+                colocation::follow(&mut object, present);
+            }
+            object
         };
         let objects = wanted.contents.objects.iter().filter(is_touched).map(complete).collect();
         let mut planner = Planner {
@@ -262,6 +275,12 @@ impl Plan {
             objects,
             leftovers: leftovers(wanted, live),
             unreported: BTreeSet::new(),
+            claim_nodes: colocation::claim_nodes(
+                &wanted.contents.objects,
+                live.namespace,
+                live.cluster,
+                &wanted.options,
+            ),
             plan: Plan::default(),
         };
         planner.stop_failed_jobs();

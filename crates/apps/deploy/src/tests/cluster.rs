@@ -175,8 +175,9 @@ impl Cluster {
         if is_repelled || container(&pod).text("resources.requests.memory").ends_with("Gi") {
             return;
         }
-        // The projects give each volume to one service.
-        let writer = others.iter().find(|other| object::share_data(other, &pod));
+        // Apart from `uploads`, the projects give each volume to one service.
+        let is_common = object::claims(&pod).contains("uploads");
+        let writer = others.iter().find(|other| object::share_data(other, &pod) && !is_common);
         assert!(writer.is_none(), "{} starts on the data of {}", name(&pod), writer.map_or("", |other| name(other)));
         pod.set("spec.nodeName", "node");
         pod["status"] = self.status(&pod);

@@ -3,5 +3,6 @@
 mod cluster;
 mod generated;
 mod isolation;
+mod placement;
 mod scenarios;
 mod world;
