@@ -43,6 +43,8 @@ pub(crate) struct Place {
 pub(crate) struct Claims {
     pub(crate) places: BTreeMap<Origin, Place>,
     pub(crate) notes: Vec<String>,
+    /// Whether the file allows two versions on each origin. Every mount that writes to it must allow that.
+    is_shared: BTreeMap<Origin, bool>,
 }
 
 fn short_digest(text: &str) -> String {
@@ -188,6 +190,10 @@ impl Claims {
             if !is_true(mount.at("read_only")) {
                 written.insert(origin.clone());
             }
+            let definition = if let Origin::Volume(key) = &origin { model.volume_definition(key) } else { mount };
+            let is_marked = [mount, definition].iter().any(|keys| keys.get(extensions::SHARED).is_some_and(is_true));
+            *claims.is_shared.entry(origin.clone()).or_insert(true) &=
+                is_marked || mount.get("read_only").is_some_and(is_true);
             all.insert(origin);
         }
         // A mount of the whole project is source code, which does not change the settings next to it.
@@ -233,6 +239,12 @@ impl Claims {
             claim = format!("{claim}-{}", short_digest(&json!(origin).to_string()));
         }
         self.places.insert(origin, shared.unwrap_or(Place { claim, sub_path: String::new() }));
+    }
+
+    /// Whether two versions may use all that is mounted from a claim.
+    pub(crate) fn is_shared(&self, claim: &str) -> bool {
+        let origins = self.places.iter().filter(|(_, place)| place.claim == claim);
+        origins.filter_map(|(origin, _)| self.is_shared.get(origin)).all(|is_shared| *is_shared)
     }
 
     pub(crate) fn origins_of<'a>(&'a self, claim: &'a str) -> impl Iterator<Item = &'a Origin> {

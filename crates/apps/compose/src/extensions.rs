@@ -5,6 +5,8 @@ use objects::Value;
 
 /// A schedule for the volume's backups, or `false`.
 pub(crate) const BACKUP: &str = "x-balsa-backup";
+/// With `true`, two versions of a service may use a volume or a mounted directory at once.
+pub(crate) const SHARED: &str = "x-balsa-shared";
 
 const PREFIX: &str = "x-balsa";
 /// A key that differs from one of ours by this many letters is a misspelling.
@@ -13,7 +15,8 @@ const DISTANCE_MAX: usize = 2;
 const FREE_FORM: [&str; 7] = ["environment", "labels", "annotations", "args", "depends_on", "driver_opts", "options"];
 
 /// Each key, with a place where it applies. `*` stands for a name or an index.
-const KEYS: &[(&str, &[&str])] = &[(BACKUP, &["volumes", "*"])];
+const KEYS: &[(&str, &[&str])] =
+    &[(BACKUP, &["volumes", "*"]), (SHARED, &["volumes", "*"]), (SHARED, &["services", "*", "volumes", "*"])];
 
 fn is_at(path: &[String], place: &[&str]) -> bool {
     path.len() == place.len() && path.iter().zip(place).all(|(step, wanted)| *wanted == "*" || step == wanted)
@@ -44,6 +47,14 @@ fn check_key(key: &str, path: &[String]) -> Result<()> {
     }
 }
 
+fn check_value(key: &str, value: &Value, path: &[String]) -> Result<()> {
+    let is_flag = super::fields::scalar(value).is_some_and(|text| text == "true" || text == "false");
+    if key == SHARED && !is_flag {
+        bail!("{}.{key}: must be true or false", path.join("."));
+    }
+    Ok(())
+}
+
 fn check_below(value: &Value, path: &mut Vec<String>) -> Result<()> {
     let mut children = Vec::new();
     match value {
@@ -53,6 +64,7 @@ fn check_below(value: &Value, path: &mut Vec<String>) -> Result<()> {
             for (key, member) in members {
                 if !are_names {
                     check_key(key, path)?;
+                    check_value(key, member, path)?;
                 }
                 // The other extensions hold anchors, which are checked where they are used.
                 if are_names || !(key.starts_with("x-") || FREE_FORM.contains(&key.as_str())) {
@@ -87,6 +99,7 @@ mod tests {
             ("volumes: {v: {x-basla-backups: false}}", "volumes.v.x-basla-backups: unknown key; write x-balsa-backup"),
             ("volumes: {v: {x_balsa_backup: false}}", "volumes.v.x_balsa_backup: unknown key; write x-balsa-backup"),
             ("services: {s: {x-balsa-backup: false}}", "services.s.x-balsa-backup: this key belongs in volumes.NAME"),
+            ("volumes: {v: {x-balsa-shared: maybe}}", "volumes.v.x-balsa-shared: must be true or false"),
             (
                 "services: {s: {deploy: {x-balsa-resolved: 1}}}",
                 "services.s.deploy.x-balsa-resolved: unknown key; Balsa's",

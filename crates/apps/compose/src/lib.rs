@@ -22,6 +22,7 @@ pub mod release;
 pub mod routes;
 mod running;
 mod service;
+pub mod sharing;
 #[cfg(test)]
 mod tests;
 mod words;

@@ -7,13 +7,13 @@ use super::isolation::PROJECT_LABEL;
 use super::placement::Pins;
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
+use super::sharing::is_exclusive;
 use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running};
 use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, MIN_READY_SECONDS, WorkloadKind};
 use objects::views::{
-    Container, ContainerPort, Deployment, Object, PodSpec, PodTemplateSpec, Probe, Secret, Service, ServicePort,
-    ServiceType,
+    Container, ContainerPort, Deployment, Object, PodTemplateSpec, Probe, Secret, Service, ServicePort, ServiceType,
 };
 use objects::{Value, ValueExt, json};
 use oci::Digest;
@@ -83,14 +83,6 @@ fn mark_servers(model: &mut Model, routes: &[Route]) {
             keys.insert("healthcheck".into(), check);
         }
     }
-}
-
-/// Whether two versions of a pod must not run at once.
-pub fn is_exclusive(spec: PodSpec) -> bool {
-    let mounts = inventory::pods::containers(spec).flat_map(|container| container.volume_mounts());
-    let written = BTreeSet::from_iter(mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()));
-    let volumes = Vec::from_iter(spec.volumes().iter().filter(|volume| written.contains(volume.name())));
-    spec.host_network() || !super::colocation::data_of(PodSpec::of(&json!({"volumes": volumes}))).is_empty()
 }
 
 fn take_dependencies(template: &mut Value) -> Vec<Dependency> {
@@ -191,7 +183,7 @@ fn path_probe(path: &str, port: u16, host: Option<&str>) -> Value {
 fn set_strategy(service: &mut Translated, container: &mut Value) {
     let workload = &mut service.workload;
     Deployment::edit(workload).spec().min_ready_seconds().set(PROBATION_SECONDS);
-    if !is_exclusive(Deployment::of(workload).spec().template().spec()) {
+    if !is_exclusive(Deployment::of(workload).spec().template()) {
         let field = if service.kind == WorkloadKind::DaemonSet { "spec.updateStrategy" } else { "spec.strategy" };
         workload
             .set(field, json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}}));

@@ -186,6 +186,15 @@ fn job(mut template: Value, restart: Restart, replicas: u32, parts: &mut Parts) 
     job
 }
 
+/// Whether a pod has data that the file does not allow a second pod to use.
+fn has_own_data(pod: PodTemplateSpec) -> bool {
+    let mut data = super::colocation::data_of(pod.spec());
+    for claim in super::sharing::shared_claims(pod) {
+        data.remove(&super::colocation::Data::Claim(claim.into()));
+    }
+    !data.is_empty()
+}
+
 /// `fields` and `deploy` are those of `definition`.
 pub(crate) fn workload(
     project: &Project,
@@ -209,10 +218,7 @@ pub(crate) fn workload(
     }
     drop((deploy.take("replicas"), fields.take("scale")));
     let (name, is_global) = (parts.name.clone(), mode.as_deref() == Some("global"));
-    let (selector, has_data) = (
-        json!({"matchLabels": {NAME: name}}),
-        !super::colocation::data_of(PodTemplateSpec::of(&template).spec()).is_empty(),
-    );
+    let (selector, has_data) = (json!({"matchLabels": {NAME: name}}), has_own_data(PodTemplateSpec::of(&template)));
     if replicas == 1 && !is_global {
         // A program that listens on its service's name must find its own address there.
         PodTemplateSpec::edit(&mut template).spec().hostname().set_default(name.as_str());

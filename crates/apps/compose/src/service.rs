@@ -7,7 +7,7 @@ use super::{Project, container, network, pod, running};
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::compose::{DECLARED_VOLUMES, FILL_FROM, FILL_FROM_IMAGE, USER, WorkloadKind};
-use objects::views::{Container, PodSpec, PodTemplateSpec};
+use objects::views::{Container, PodSpec, PodTemplateSpec, Volume, VolumeMount};
 use objects::{Map, Value, ValueExt, json};
 use sha2::{Digest, Sha256};
 
@@ -65,6 +65,15 @@ fn set_user(container: &mut Value, user: String) -> Option<String> {
     None
 }
 
+/// The claims that the pod writes to, and that the file allows two versions to use.
+fn shared_claims(project: &Project, volumes: &[Value], mounts: &[Value]) -> Vec<String> {
+    let is_written =
+        |volume: &Volume| mounts.iter().map(VolumeMount::of).any(|one| one.name() == volume.name() && !one.read_only());
+    let claims =
+        volumes.iter().map(Volume::of).filter(is_written).map(|volume| volume.persistent_volume_claim().claim_name());
+    claims.filter(|claim| !claim.is_empty() && project.claims.is_shared(claim)).map(String::from).collect()
+}
+
 fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Result<Value> {
     let mut container = container::container(fields, deploy, parts)?;
     let environment = container::environment(project.model, fields)?;
@@ -93,6 +102,10 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
         if !filled.is_empty() {
             annotations.insert(FILL_FROM_IMAGE.into(), Vec::from_iter(filled).join(",").into());
         }
+    }
+    let shared = shared_claims(project, &volumes, &mounts);
+    if !shared.is_empty() {
+        annotations.insert(super::sharing::SHARED_CLAIMS.into(), shared.join(",").into());
     }
     let mut spec = pod::spec(fields, &mut parts.unsupported)?;
     if Container::of(&container).lifecycle().member("stopSignal").is_set() {

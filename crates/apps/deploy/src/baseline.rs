@@ -76,7 +76,7 @@ pub(crate) fn lasting_jobs(contents: &ReleaseSpec, live: LiveState) -> BTreeSet<
 /// The live workload that has replaced `old` and has run on its data.
 fn successor<'a>(old: &Value, contents: &ReleaseSpec, live: LiveState<'a>) -> Option<&'a Value> {
     let is_one_off = |workload: &Value| is_job(workload) && !contents.lasting_jobs.contains(name(workload));
-    if !object::stops_first(old)
+    if !object::writes_data(old)
         || is_one_off(old)
         || live.counterpart(old).is_some_and(|present| version(present) == version(old))
     {

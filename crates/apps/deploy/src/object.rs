@@ -1,7 +1,8 @@
 //! Reads the objects of a project. Pure.
 
 use crate::kind::Kind;
-use compose::release::{SERVICE, VERSION, is_exclusive};
+use compose::release::{SERVICE, VERSION};
+use compose::sharing::is_exclusive;
 use inventory::entry::Entry;
 use inventory::{Inventory, pods};
 use objects::views::{Object, Pod, Service, ServiceType, Workload};
@@ -125,11 +126,17 @@ pub(crate) fn image(workload: &Value) -> &str {
 
 /// Whether a workload must stop before another version starts.
 pub(crate) fn stops_first(workload: &Value) -> bool {
-    pods::spec(workload).is_some_and(is_exclusive)
+    pods::template(workload).is_some_and(is_exclusive)
 }
 
 pub(crate) fn claims(workload: &Value) -> BTreeSet<&str> {
     pods::spec(workload).into_iter().flat_map(pods::claims).collect()
+}
+
+/// Whether a workload writes to a volume at all, also to one that versions share.
+pub(crate) fn writes_data(workload: &Value) -> bool {
+    stops_first(workload)
+        || pods::template(workload).is_some_and(|pod| compose::sharing::shared_claims(pod).next().is_some())
 }
 
 /// Whether two workloads use the same claim or host path.

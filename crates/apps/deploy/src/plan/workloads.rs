@@ -22,7 +22,8 @@ fn is_in_the_way(old: &Value, new: &Value) -> bool {
     if name(old) == name(new) {
         return stops_first(old) || stops_first(new) || hold::is_held(old);
     }
-    (stops_first(old) && object::share_data(old, new)) || (uses_host_network(old) && uses_host_network(new))
+    let is_exclusive = stops_first(old) || (stops_first(new) && object::writes_data(old));
+    (is_exclusive && object::share_data(old, new)) || (uses_host_network(old) && uses_host_network(new))
 }
 
 /// After several failures, a container waits for minutes before its next start.
@@ -109,11 +110,12 @@ impl Planner<'_> {
     /// A service whose volume passes to another one is deleted before either changes, so that the volume never has two writers.
     fn stop_earlier_writers(&mut self, workload: &Value) {
         let contents = &self.wanted.contents;
-        for old in self.live.own(&object::WORKLOADS).filter(|old| stops_first(old)) {
+        for old in self.live.own(&object::WORKLOADS).filter(|old| object::writes_data(old)) {
             let Some(new) = contents.workload(name(old)) else { continue };
             let mut lost = object::claims(old);
             lost.retain(|claim| !object::claims(new).contains(claim));
-            let mut heirs = contents.workloads().filter(|other| !object::claims(other).is_disjoint(&lost));
+            let heirs = contents.workloads().filter(|other| !object::claims(other).is_disjoint(&lost));
+            let mut heirs = heirs.filter(|heir| stops_first(old) || stops_first(heir));
             if heirs.any(|heir| [name(heir), name(old)].contains(&name(workload))) && !self.is_deleted(old) {
                 self.leftovers.retain(|other| !object::is_same(other, old));
                 self.plan.steps.push(Step::Delete(old.clone()));

@@ -177,7 +177,8 @@ impl Cluster {
         }
         // Apart from `uploads`, the projects give each volume to one service.
         let is_common = object::claims(&pod).contains("uploads");
-        let writer = others.iter().find(|other| object::share_data(other, &pod) && !is_common);
+        let is_in_the_way = |other: &Value| object::stops_first(other) || object::stops_first(&pod);
+        let writer = others.iter().find(|other| object::share_data(other, &pod) && is_in_the_way(other) && !is_common);
         assert!(writer.is_none(), "{} starts on the data of {}", name(&pod), writer.map_or("", |other| name(other)));
         pod.set("spec.nodeName", "node");
         pod["status"] = self.status(&pod);

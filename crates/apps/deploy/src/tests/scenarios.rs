@@ -249,3 +249,18 @@ fn only_the_projects_own_volumes_go_with_it() {
         [["own", "web-d"], ["bind-seed", "shared"]]
     );
 }
+
+#[test]
+fn a_service_on_a_shared_volume_updates_and_rolls_back_without_stopping() {
+    let world = &mut world();
+    let web = WEB.replacen('{', "{volumes: [{type: volume, source: files, target: /data, x-balsa-shared: true}], ", 1);
+    check(world, &[&web], "--host=shop.test", "ok");
+    let host = Entrance::Host("shop.test".into());
+    for (command, has_succeeded) in [("[b]", true), ("[crash]", false)] {
+        let file = format!("services: {{{}}}", web.replace("[a]", command));
+        std::fs::write(world.path("shop").join("compose.yaml"), file).unwrap();
+        let outcome = world.deploy("shop", &Run { watched: vec![host.clone()], ..Run::default() });
+        assert_eq!(outcome.has_succeeded, has_succeeded, "{}", outcome.output);
+        assert!(outcome.seen.iter().all(|(_, page)| page.is_some()) && site(world).starts_with("web 1 b"));
+    }
+}
