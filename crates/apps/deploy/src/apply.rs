@@ -6,6 +6,7 @@ use crate::object::{self, is_workload, kind, name, path, subject};
 use crate::plan::{Awaited, Step, Write};
 use crate::progress::{self, Progress};
 use crate::project::Project;
+use crate::traces::FirstStarts;
 use crate::{hosts, warn};
 use anyhow::{Context, Result, anyhow, bail};
 use cli_support::rest::{self, JSON};
@@ -41,6 +42,7 @@ pub(crate) struct Executor<'a> {
     pub(crate) timeout: Duration,
     /// Removes the values of variables from a text.
     pub(crate) hide: &'a dyn Fn(&str) -> String,
+    pub(crate) first_starts: FirstStarts,
 }
 
 /// One object of a wait.
@@ -105,11 +107,21 @@ pub(crate) async fn pause(started: Instant) {
     tokio::time::sleep((started.elapsed() / 30).clamp(POLL_MIN, POLL_MAX)).await;
 }
 
-impl Executor<'_> {
+impl<'a> Executor<'a> {
+    pub(crate) fn new(
+        project: &'a Project,
+        lock: &'a Lock<'a>,
+        timeout: Duration,
+        hide: &'a dyn Fn(&str) -> String,
+    ) -> Executor<'a> {
+        Executor { project, lock, timeout, hide, first_starts: FirstStarts::default() }
+    }
+
     /// A kind that cannot be listed stays unknown.
     pub(crate) async fn read(&self, kinds: &[Kind]) -> Inventory {
         let mut cluster = Inventory::default();
         cluster.try_load(&self.project.cluster.rest, &crate::kind::names(kinds), &self.project.namespace).await;
+        self.first_starts.note(&cluster, &self.project.namespace);
         cluster
     }
 

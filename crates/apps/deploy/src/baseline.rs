@@ -129,17 +129,20 @@ fn keep_settings(contents: &mut ReleaseSpec, held: &Value, newer: &ReleaseSpec) 
 }
 
 impl RollbackTarget {
-    /// `contents`, with the stateful services that have moved on since, to the release `newer`.
+    /// `contents`, with the stateful services that have moved on since, to the release `newer`. Those in `harmless` have left
+    /// their volumes unchanged.
     pub(crate) fn of(
         number: Option<u32>,
         contents: &ReleaseSpec,
         newer: &ReleaseSpec,
         live: LiveState,
+        harmless: &BTreeSet<String>,
     ) -> RollbackTarget {
         let mut baseline = RollbackTarget { contents: contents.clone(), number, held: Vec::new() };
         for old in contents.workloads() {
-            if let Some(new) =
-                successor(old, contents, live).filter(|new| !baseline.held.iter().any(|held| held == name(new)))
+            if let Some(new) = successor(old, contents, live)
+                && !harmless.contains(name(new))
+                && !baseline.held.iter().any(|held| held == name(new))
             {
                 replace(&mut baseline.contents, old, new, live);
                 keep_settings(&mut baseline.contents, new, newer);
@@ -201,6 +204,7 @@ impl RollbackTarget {
                 &last.contents,
                 &history.intended().unwrap_or(last).contents,
                 live,
+                &BTreeSet::new(),
             )),
             None => RollbackTarget::adopted(history, wanted, live),
         }

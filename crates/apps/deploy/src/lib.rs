@@ -33,6 +33,7 @@ mod rollback;
 mod stock;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod transaction;
 mod urls;
 mod variables;

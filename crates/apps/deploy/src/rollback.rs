@@ -2,12 +2,15 @@
 
 use crate::baseline::{self, RollbackTarget};
 use crate::hosts::{self, Ca};
-use crate::object::{self, LiveState};
+use crate::kind::Kind;
+use crate::object::{self, LiveState, name};
 use crate::plan::{Mode, Plan, Step};
 use crate::release::{History, ReleaseSpec};
 use crate::render::DesiredState;
+use inventory::pods;
 use objects::Value;
 use objects::views::Workload;
+use std::collections::BTreeSet;
 
 pub(crate) struct Rollback {
     pub(crate) plan: Plan,
@@ -19,16 +22,43 @@ pub(crate) struct Rollback {
     notes: Vec<String>,
 }
 
+/// A release that has failed.
+pub(crate) struct Failure<'a> {
+    pub(crate) wanted: &'a DesiredState,
+    /// The project and its history at the start of the release.
+    pub(crate) before: LiveState<'a>,
+    pub(crate) history: &'a History,
+    /// The project when the release failed.
+    pub(crate) after: LiveState<'a>,
+    /// The release to return to, and its number.
+    pub(crate) to: &'a ReleaseSpec,
+    pub(crate) number: u32,
+}
+
+impl Failure<'_> {
+    /// `harmless` are the workloads that have left their volumes unchanged.
+    pub(crate) fn target(&self, harmless: &BTreeSet<String>) -> RollbackTarget {
+        RollbackTarget::of(Some(self.number), self.to, &self.wanted.contents, self.after, harmless)
+    }
+
+    /// The held workloads that can be shown to be harmless. Their version must not have run before this release, and all
+    /// their data must be in claims.
+    pub(crate) fn suspects(&self) -> Vec<&Value> {
+        let is_first_run = |new: &Value| {
+            self.before.workload(name(new)).is_none_or(|old| object::version(old) != object::version(new))
+        };
+        let has_only_claims = |new: &Value| pods::spec(new).is_some_and(|spec| pods::host_paths(spec).next().is_none());
+        let held = self.target(&BTreeSet::new()).held;
+        let held = held.iter().filter_map(|name| self.after.get(Kind::Deployment, name));
+        held.filter(|new| is_first_run(new) && has_only_claims(new)).collect()
+    }
+}
+
 impl Rollback {
-    /// `before` is the project at the start of the failed release.
-    pub(crate) fn of(
-        (number, to): (u32, &ReleaseSpec),
-        failed: &DesiredState,
-        (before, history): (LiveState, &History),
-        now: LiveState,
-        ca: Ca,
-    ) -> Rollback {
-        let baseline = RollbackTarget::of(Some(number), to, &failed.contents, now);
+    /// `now` is the project after the suspects were examined.
+    pub(crate) fn of(failure: &Failure, harmless: &BTreeSet<String>, now: LiveState, ca: Ca) -> Rollback {
+        let Failure { wanted: failed, before, history, to, number, .. } = *failure;
+        let baseline = failure.target(harmless);
         // The annotations that a user has added since that release can restrict access.
         let hosts = [hosts::remembered(before, history), to.hosts.clone()].concat();
         let contents = ReleaseSpec { hosts, ..baseline.contents.clone() };

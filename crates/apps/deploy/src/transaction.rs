@@ -12,8 +12,8 @@ use crate::plan::{Plan, Step};
 use crate::project::{Project, Snapshot};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::render::DesiredState;
-use crate::rollback::Rollback;
-use crate::{ports, quota, retention, urls, warn};
+use crate::rollback::{Failure, Rollback};
+use crate::{ports, quota, retention, traces, urls, warn};
 use anyhow::{Context, Result, anyhow, ensure};
 use cli_support::eprintln;
 use cli_support::text::printable;
@@ -147,9 +147,19 @@ impl<'a> Transaction<'a> {
         change: &PlannedRelease,
     ) -> Result<Vec<String>> {
         eprintln!("Release {} failed. Rolling back to release {number}.", failed.number);
+        let after = self.project.snapshot().await?;
+        executor.first_starts.note(&after.objects, &self.project.namespace);
+        let failure = Failure {
+            wanted: &change.wanted,
+            before: self.live(),
+            history: &self.history,
+            after: self.project.live(&after.objects),
+            to,
+            number,
+        };
+        let harmless = traces::harmless(executor, &failure.suspects()).await;
         let now = self.project.snapshot().await?;
-        let before = (self.live(), &self.history);
-        let rollback = Rollback::of((number, to), &change.wanted, before, self.project.live(&now.objects), now.ca);
+        let rollback = Rollback::of(&failure, &harmless, self.project.live(&now.objects), now.ca);
         reject(&rollback.plan.obstacles, executor.hide)?;
         executor.run(&rollback.plan.steps).await?;
         // Without this record, the failed release must stay open, so that `balsa app rollback` completes the return.
@@ -267,7 +277,7 @@ impl<'a> Transaction<'a> {
     /// A signal stops it at once, and leaves a state that the next release completes.
     pub(crate) async fn commit(&mut self, lock: &Lock<'_>, change: &PlannedRelease) -> Result<()> {
         let hide = self.hider(&change.wanted.contents);
-        let executor = Executor { project: self.project, lock, timeout: self.rollout.timeout, hide: &hide };
+        let executor = Executor::new(self.project, lock, self.rollout.timeout, &hide);
         let work = async {
             let result = self.perform(&executor, change).await;
             if !change.plan.is_empty() && !result.as_ref().is_err_and(|error| error.is::<Lost>()) {

@@ -108,7 +108,7 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
             bail!("{why}");
         }
         let hide = transaction.hider(&contents);
-        let executor = Executor { project: &project, lock, timeout: args.timeout, hide: &hide };
+        let executor = Executor::new(&project, lock, args.timeout, &hide);
         let mut awaited = Vec::new();
         for workload in workloads {
             replace_pods(&executor, workload, live.pods(name(workload)).collect()).await?;

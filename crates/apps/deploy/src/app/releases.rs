@@ -282,7 +282,7 @@ pub(super) async fn down(args: &Down) -> Result<()> {
             Allowed { erase_data, ..Allowed::default() },
         )
         .await?;
-        let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
+        let executor = Executor::new(&project, lock, PLAIN.timeout, &|text| text.into());
         if args.volumes {
             for claim in &claims {
                 executor.delete(claim).await?;
@@ -309,7 +309,7 @@ pub(super) async fn prune(args: &Prune) -> Result<()> {
         let lost = retention::unrestorable(&project, &transaction.history, transaction.live()).await?;
         let mut numbers = retention::surplus(&transaction.history, args.keep as usize);
         numbers.extend(lost.into_iter().map(|(number, _)| number));
-        let executor = Executor { project: &project, lock, timeout: PLAIN.timeout, hide: &|text| text.into() };
+        let executor = Executor::new(&project, lock, PLAIN.timeout, &|text| text.into());
         retention::drop_releases(&executor, &mut transaction.history, &numbers, true).await?;
         numbers.iter().for_each(|number| println!("Dropped release {number}"));
         let pruned = project.cluster.registry.prune(&project.namespace).await?;

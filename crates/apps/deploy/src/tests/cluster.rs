@@ -136,6 +136,11 @@ impl Cluster {
         }
     }
 
+    /// Whether the program gets as far as writing to its volume.
+    pub(super) fn writes_at_start(workload: &Value) -> bool {
+        !["crash", "deaf"].contains(&container(&workload["spec"]["template"])["args"][0].as_str().unwrap_or_default())
+    }
+
     fn listens_on(&self, pod: &Value) -> Option<i64> {
         if self.behavior(pod) == Behavior::Serves && object::is_running(pod) {
             self.variables(pod)?.get("PORT")?.parse().ok()

@@ -92,13 +92,14 @@ fn a_rollback_stops_a_migration_and_reports_one_that_has_run() {
 }
 
 #[test]
-fn a_database_is_rolled_back_only_if_its_new_version_has_not_run() {
+fn a_database_is_rolled_back_only_if_its_new_version_has_changed_nothing() {
     let world = &mut world();
     check(world, &[DB], "", "ok");
     check(world, &[&DB.replacen('{', "{entrypoint: [/missing], ", 1)], "", "failed release 1 runs again");
-    check(world, &[&DB.replace("[a]", "[crash]")], "", "failed apart from db");
+    check(world, &[&DB.replace("[a]", "[crash]")], "", "failed release 1 runs again");
+    check(world, &[&DB.replace("[a]", "[listen-and-crash]")], "", "failed apart from db");
     let states = Vec::from_iter(world.history("shop").0.iter().map(|release| (release.action, release.state)));
-    assert_eq!(states[2..], [(Action::Deploy, ReleaseState::RolledBack), (Action::Mixed(1), ReleaseState::Succeeded)]);
+    assert_eq!(states[3..], [(Action::Deploy, ReleaseState::RolledBack), (Action::Mixed(1), ReleaseState::Succeeded)]);
     assert_eq!(crate::app::releases::target(&world.history("shop"), None).unwrap().number, 1);
 }
 

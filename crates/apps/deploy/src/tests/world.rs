@@ -11,7 +11,7 @@ use crate::origin::Origin;
 use crate::plan::{Plan, Step};
 use crate::ports::{self, Pool};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
-use crate::rollback::Rollback;
+use crate::rollback::{Failure, Rollback};
 use crate::transaction::PlannedRelease;
 use crate::variables::Assignment;
 use anyhow::{Context, Result, bail, ensure};
@@ -196,8 +196,12 @@ impl World {
         before: (LiveState, &History),
     ) -> Result<()> {
         let (project, now, n_runs) = (command.project, self.cluster.inventory(), self.cluster.job_runs.len());
-        let mut rollback =
-            Rollback::of(to, &change.wanted, before, LiveState { cluster: &now, ..before.0 }, Ca::Absent);
+        let after = LiveState { cluster: &now, ..before.0 };
+        let failure =
+            Failure { wanted: &change.wanted, before: before.0, history: before.1, after, to: to.1, number: to.0 };
+        let suspects = failure.suspects().into_iter().filter(|workload| !Cluster::writes_at_start(workload));
+        let harmless = suspects.map(|workload| object::name(workload).to_string()).collect();
+        let mut rollback = Rollback::of(&failure, &harmless, after, Ca::Absent);
         (self.tamper)(&mut rollback.plan);
         ensure!(rollback.plan.deletions().all(|object| kind(object) != Kind::Claim), "the rollback deletes a claim");
         self.perform(command, &rollback.plan.steps).map_err(|why| anyhow::anyhow!("the rollback failed: {why}"))?;

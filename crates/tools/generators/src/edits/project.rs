@@ -16,6 +16,7 @@ case $1 in
     deaf | work) $b sleep 9999 & wait; exit ;;
 esac
 [ ! -d /data ] || [ -s /data/token ] || $b cat /proc/sys/kernel/random/uuid >/data/token
+[ ! -d /data ] || $b touch /data/started
 $b mkdir -p /www
 echo "$ID $($b cat /version) $1 $VALUE $($b cat /mounted/file 2>/dev/null)|$($b cat /data/token 2>/dev/null)" >/www/index.html
 $b httpd -f -p "$PORT" -h /www &
