@@ -4,7 +4,7 @@ use super::fields::{is_true, label};
 use super::{Model, extensions, files};
 use inventory::Inventory;
 use inventory::target::DIGEST;
-use objects::views::{Deployment, PersistentVolumeClaim};
+use objects::views::PersistentVolumeClaim;
 use objects::volumes::backup;
 use objects::{Value, ValueExt, json};
 use serde::{Deserialize, Serialize};
@@ -146,7 +146,7 @@ fn earlier_claim(
     // Earlier releases named a directory's claim after the path as it was written.
     let mounted = || {
         let workload = super::earlier_workload(cluster, namespace, &label(service))?;
-        let spec = Deployment::of(workload).spec().template().spec();
+        let spec = inventory::pods::spec(workload)?;
         let mut mounts = spec.containers().first()?.volume_mounts().iter();
         let mount = mounts.find(|mount| Path::new(mount.mount_path()) == Path::new(target))?;
         let volume = spec.volumes().iter().find(|volume| volume.name() == mount.name())?;

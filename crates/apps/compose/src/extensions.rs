@@ -7,6 +7,8 @@ use objects::Value;
 pub(crate) const BACKUP: &str = "x-balsa-backup";
 /// With `true`, two versions of a service may use a volume or a mounted directory at once.
 pub(crate) const SHARED: &str = "x-balsa-shared";
+/// The service runs as a CronJob.
+pub(crate) const SCHEDULE: &str = "x-balsa-schedule";
 
 const PREFIX: &str = "x-balsa";
 /// A key that differs from one of ours by this many letters is a misspelling.
@@ -15,8 +17,12 @@ const DISTANCE_MAX: usize = 2;
 const FREE_FORM: [&str; 7] = ["environment", "labels", "annotations", "args", "depends_on", "driver_opts", "options"];
 
 /// Each key, with a place where it applies. `*` stands for a name or an index.
-const KEYS: &[(&str, &[&str])] =
-    &[(BACKUP, &["volumes", "*"]), (SHARED, &["volumes", "*"]), (SHARED, &["services", "*", "volumes", "*"])];
+const KEYS: &[(&str, &[&str])] = &[
+    (BACKUP, &["volumes", "*"]),
+    (SCHEDULE, &["services", "*"]),
+    (SHARED, &["volumes", "*"]),
+    (SHARED, &["services", "*", "volumes", "*"]),
+];
 
 fn is_at(path: &[String], place: &[&str]) -> bool {
     path.len() == place.len() && path.iter().zip(place).all(|(step, wanted)| *wanted == "*" || step == wanted)

@@ -23,6 +23,7 @@ pub mod routes;
 mod running;
 mod service;
 pub mod sharing;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod words;
@@ -42,7 +43,7 @@ use inventory::volume::{Location, Volume};
 use objects::compose::{Condition, WorkloadKind};
 use objects::features::Feature;
 use objects::kinds::net::texts;
-use objects::views::{Deployment, Object};
+use objects::views::Object;
 use objects::{Value, ValueExt, json};
 use placement::{Pins, Placer};
 use service::Translated;
@@ -50,7 +51,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The kinds that a service can become.
-pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
+pub const WORKLOADS: [&str; 4] = ["Deployment", "DaemonSet", "Job", "CronJob"];
 /// On a pod template.
 pub const SECRETS_DIGEST: &str = "balsa.dev/compose-digest";
 /// On a pod: the name of its workload.
@@ -294,7 +295,7 @@ impl Project<'_> {
         }
         report.entries.extend(objects.into_iter().map(entry));
         for Translated { workload, mut parts, .. } in translated {
-            let spec = Deployment::of(&workload).spec().template().spec();
+            let spec = pods::spec(&workload).unwrap_or_default();
             let node = spec.node_selector().get(pods::HOSTNAME).unwrap_or("the pod's node");
             let line =
                 |path: &str| format!("Service {}: the host path {path} is that of {node}; copy it there", parts.name);
@@ -360,6 +361,11 @@ fn translate_with(
     }
     Placer { namespace: &model.namespace, cluster, options, pins }.place(&mut translated);
     translated.iter_mut().for_each(adjust);
+    for service in &mut translated {
+        if let Some(schedule) = &service.schedule {
+            service.workload = schedule.cron_job(&service.workload);
+        }
+    }
     let mut report = project.report(translated, cluster, options);
     report.entries.extend(left_out);
     Ok(report)

@@ -8,7 +8,7 @@ use super::placement::Pins;
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
 use super::sharing::is_exclusive;
-use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running};
+use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running, tasks};
 use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, MIN_READY_SECONDS, WorkloadKind};
@@ -66,7 +66,7 @@ fn mark_servers(model: &mut Model, routes: &[Route]) {
     let awaited =
         services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition != Condition::Complete);
     let needed = BTreeSet::from_iter(awaited.map(|(name, _)| name.to_string()));
-    for (name, service) in services {
+    for (name, service) in services.iter_mut().filter(|(_, service)| !tasks::is_scheduled(service)) {
         let is_routed = !routed_ports(routes, name).is_empty();
         let is_server = !tcp_ports(service).is_empty()
             || !service.at("healthcheck.test").is_null()

@@ -223,6 +223,11 @@ fn port_of(service: &Value) -> Option<u16> {
 fn routes_of(host: &Host, services: &Services) -> Result<BTreeSet<Route>> {
     let mut routes = BTreeSet::new();
     for (name, service) in choose(host, services)? {
+        ensure!(
+            !super::tasks::is_scheduled(service),
+            "{name} runs on a schedule; choose a server with --host {}=SERVICE",
+            host.name
+        );
         let Some(port) = host.port.or(port_of(service)) else {
             bail!("the HTTP port of {name} is not known; specify it as --host {}={name}:PORT", host.name);
         };

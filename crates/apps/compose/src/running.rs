@@ -2,7 +2,7 @@
 
 use super::fields::{Fields, scalar};
 use super::service::Parts;
-use super::{NAME, Project, object};
+use super::{NAME, Project, object, tasks};
 use anyhow::{Context, Result, bail, ensure};
 use objects::compose::{Condition, DEPENDENCIES_MAX, DEPENDS_ON, Dependency, REPLACE_DELETED_PODS, WorkloadKind};
 use objects::kinds::net::texts;
@@ -97,7 +97,7 @@ fn replicas(service: &Value) -> Result<u32> {
     written.map_or(Ok(1), |text| text.parse()).context("deploy.replicas")
 }
 
-fn is_global(service: &Value) -> bool {
+pub(crate) fn is_global(service: &Value) -> bool {
     service.pointer("/deploy/mode").is_some_and(|mode| mode == "global")
 }
 
@@ -153,6 +153,7 @@ fn dependencies(
                 .unsupported
                 .push(format!("depends_on: an image's HEALTHCHECK is not run; give {name} a healthcheck.test"));
         }
+        ensure!(!tasks::is_scheduled(other), "depends_on: {name} runs on a schedule, so nothing can wait for it");
         if replicas(other)? > 0 {
             all.push(Dependency { kind: *kind, name: super::fields::label(name), condition });
         }
@@ -167,20 +168,16 @@ pub(crate) fn forbid_retries(job: &mut Value) {
     Job::edit(job).spec().template().spec().restart_policy().set(RestartPolicy::Never);
 }
 
-fn job(mut template: Value, restart: Restart, replicas: u32, parts: &mut Parts) -> Value {
+fn job(mut template: Value, restart: Restart, replicas: u32, name: &str) -> Value {
     // A failure of the program cannot be distinguished from a reboot of its node.
     let attempts = if let Restart::OnFailure(Some(attempts)) = restart { attempts } else { i32::MAX.unsigned_abs() };
     PodTemplateSpec::edit(&mut template).spec().restart_policy().set(RestartPolicy::OnFailure);
     let spec =
         json!({"template": template, "backoffLimit": attempts, "completions": replicas, "parallelism": replicas});
-    let mut job = object("batch/v1", "Job", &parts.name, spec);
+    let mut job = object("batch/v1", "Job", name, spec);
     if restart == Restart::Never {
-        parts.notes.push("it runs once, and is not restarted after a failure or the loss of its pod".into());
         forbid_retries(&mut job);
     } else {
-        parts
-            .notes
-            .push("it runs until it exits with 0, and is restarted after a failure or the loss of its pod".into());
         Job::edit(&mut job).metadata().annotations().set(json!({REPLACE_DELETED_PODS: "true"}));
     }
     job
@@ -230,11 +227,23 @@ pub(crate) fn workload(
         let term = json!({"labelSelector": selector, "topologyKey": super::placement::HOSTNAME});
         PodTemplateSpec::edit(&mut template).spec().affinity().pod_anti_affinity().required().set(vec![term]);
     }
+    if tasks::is_scheduled(definition) {
+        // `restart: always` comes with an anchor of the application's settings, and would repeat the task without end.
+        let restart = match restart {
+            Restart::OnFailure(attempts) => Restart::OnFailure(attempts.or(Some(tasks::RETRIES))),
+            _ => Restart::Never,
+        };
+        return Ok((WorkloadKind::Job, job(template, restart, replicas, &name)));
+    }
     // Without containerd, a one-shot service runs again anyway, so only an explicit policy gives a Job there.
     let is_server =
         is_global || (restart != Restart::Never && (!definition.items("ports").is_empty() || !project.has_containerd));
     if project.awaited.contains(&parts.service) || (restart != Restart::Always && !is_server) {
-        return Ok((WorkloadKind::Job, job(template, restart, replicas, parts)));
+        parts.notes.push(match restart {
+            Restart::Never => "it runs once, and is not restarted after a failure or the loss of its pod".into(),
+            _ => "it runs until it exits with 0, and is restarted after a failure or the loss of its pod".into(),
+        });
+        return Ok((WorkloadKind::Job, job(template, restart, replicas, &name)));
     }
     if restart != Restart::Always {
         parts.notes.push("it counts as a server, and is restarted whenever it exits".into());

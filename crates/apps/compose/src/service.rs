@@ -3,6 +3,7 @@
 use super::fields::{Fields, label, scalar};
 use super::load::variables::Variables;
 use super::mounts::Mounts;
+use super::tasks::Schedule;
 use super::{Project, container, network, pod, running};
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -17,6 +18,8 @@ pub(crate) struct Translated {
     pub(crate) kind: WorkloadKind,
     pub(crate) workload: Value,
     pub(crate) parts: Parts,
+    /// The workload is then a Job, until all changes to it are made.
+    pub(crate) schedule: Option<Schedule>,
 }
 
 /// What a service has besides its workload.
@@ -145,5 +148,5 @@ pub(crate) fn translate(project: &Project, service: &str, definition: &Value) ->
     // The project has read these.
     ["profiles", "links", "container_name"].into_iter().for_each(|key| drop(fields.take(key)));
     parts.unsupported.extend(fields.unsupported().into_iter().chain(deploy.unsupported()));
-    Ok(Translated { kind, workload, parts })
+    Ok(Translated { kind, workload, parts, schedule: Schedule::of(definition)? })
 }

@@ -94,11 +94,12 @@ impl Watch<'_> {
             warn(&format!("{}: {warning}", name(object)));
         }
         if self.awaited.is_changed && is_workload(object) {
-            eprintln!(
-                "{} {}",
-                name(object),
-                if self.awaited.condition == Condition::Complete { "has completed" } else { "is ready" }
-            );
+            let state = match self.awaited.condition {
+                _ if object::is_task(object) => "is scheduled",
+                Condition::Complete => "has completed",
+                _ => "is ready",
+            };
+            eprintln!("{} {state}", name(object));
         }
     }
 }
@@ -174,9 +175,9 @@ impl<'a> Executor<'a> {
         if !matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
             rest::document(&response)?;
         }
-        let grace = view.spec().template().spec().termination_grace_period_seconds().unwrap_or(0);
+        let grace = object::template(workload).spec().termination_grace_period_seconds().unwrap_or(0);
         let limit = Duration::from_secs(grace.try_into().unwrap_or(0)).saturating_add(STOP_MARGIN);
-        let controller = if kind(workload) == Kind::Deployment { Kind::ReplicaSet } else { kind(workload) };
+        let controller = object::controller_of_pods(workload);
         let is_own = |pod: &Value| {
             Pod::of(pod).metadata().owner_references().iter().any(|owner| Kind::named(owner.kind()) == controller)
         };

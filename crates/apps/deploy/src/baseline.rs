@@ -57,11 +57,11 @@ fn has_run(workload: &Value, live: LiveState) -> bool {
     })
 }
 
-/// Whether one of its pods is available or has succeeded.
+/// Whether one of its pods is available or has succeeded. A scheduled service needs none.
 pub(crate) fn works(workload: &Value) -> bool {
     let status = Workload::of(workload).status();
     let counts = [status.available_replicas(), status.number_available(), status.ready(), status.succeeded()];
-    counts.iter().flatten().any(|n| *n > 0)
+    object::is_task(workload) || counts.iter().flatten().any(|n| *n > 0)
 }
 
 /// The Jobs that are running, and whose completion no service waits for.

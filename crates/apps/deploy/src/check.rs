@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow};
 use cli_support::progress::Progress;
 use cli_support::rest::{self, JSON};
 use http::{Method, StatusCode, header};
-use objects::views::{Container, Object, Pod, Workload};
+use objects::views::{Container, Object, Pod, PodTemplateSpec, Workload};
 use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::try_pod_response::Image;
@@ -42,9 +42,10 @@ fn namespace<'a>(live: LiveState<'a>) -> &'a str {
 
 /// A pod as the workload's controller would create it.
 pub(crate) fn pod_of(workload: &Value) -> Value {
-    let (template, owner) = (Workload::of(workload).spec().template(), Object::of(workload));
+    let template = object::template(workload);
+    let owner = Object::of(workload);
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": template.metadata(), "spec": template.spec()});
-    let kind = if kind(workload) == Kind::Deployment { "ReplicaSet" } else { owner.kind() };
+    let kind = object::controller_of_pods(workload).as_str();
     Pod::edit(&mut pod).metadata().name().set(format!("{}-trial", owner.name()));
     let reference = json!({"apiVersion": owner.api_version(), "kind": kind, "name": owner.name(), "uid": "trial", "controller": true});
     Pod::edit(&mut pod).metadata().owner_references().set(vec![reference]);
@@ -131,6 +132,7 @@ impl Checker<'_> {
         for step in before_commit {
             if let crate::plan::Step::Delete(old) = step
                 && is_workload(old)
+                && !object::is_task(old)
                 && workloads.iter().all(|write| !object::is_same(&write.object, old))
             {
                 let mut emptied = crate::merge::applied(old);
@@ -229,7 +231,8 @@ impl Checker<'_> {
 
 /// A routed port that is also published has two names, so that each Service can follow its own. The API would warn of that.
 fn remove_repeated_ports(workload: &mut Value) {
-    for container in Workload::edit(workload).spec().template().spec().containers().iter_mut() {
+    let Some(template) = inventory::pods::template_mut(workload) else { return };
+    for container in PodTemplateSpec::edit(template).spec().containers().iter_mut() {
         let mut seen = BTreeSet::new();
         let ports = Container::of(container).ports().iter();
         let distinct = ports.filter(|port| seen.insert((port.container_port(), port.protocol() == "UDP")));
@@ -238,7 +241,12 @@ fn remove_repeated_ports(workload: &mut Value) {
     }
 }
 
+/// One run stands for a scheduled service.
 fn for_prediction(mut workload: Value) -> Value {
+    if object::is_task(&workload) {
+        let task = Workload::of(&workload);
+        workload = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": task.metadata(), "spec": task.spec().job_template().spec()});
+    }
     let metadata = json!({"namespace": Object::of(&workload).namespace(), "name": name(&workload)});
     Object::edit(&mut workload).metadata().set(metadata);
     Object::edit(&mut workload).status().remove();

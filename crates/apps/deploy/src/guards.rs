@@ -116,6 +116,7 @@ pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed:
         return Vec::new();
     }
     let written = plan.writes().filter(|write| is_workload(&write.object) && write.starts_pods());
+    let written = written.filter(|write| !object::is_task(&write.object));
     let names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
     names
         .into_iter()

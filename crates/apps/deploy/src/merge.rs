@@ -5,9 +5,9 @@
 
 use crate::diff::Diff;
 use crate::kind::Kind;
-use crate::object::{is_job, is_workload, kind, version};
+use crate::object::{is_job, kind, version};
 use inventory::target::DIGEST;
-use objects::views::{Container, Job, Object, Service, ServicePort, Workload};
+use objects::views::{Container, Job, Object, PodTemplateSpec, Service, ServicePort, Workload};
 use objects::{Map, Value, ValueExt, json, registry};
 
 const APPLIED: &str = "deploy.balsa.dev/applied";
@@ -61,9 +61,9 @@ fn inferred(live: &Value) -> Value {
             fields.extend((spec.cluster_ip() == "None").then(|| ("clusterIP".into(), "None".into())));
         }
         Service::edit(&mut applied).spec().set(own);
-    } else if is_workload(live) {
-        Workload::edit(&mut applied).spec().template().metadata().annotations().remove_key(RESTARTED_AT);
-        for container in Workload::edit(&mut applied).spec().template().spec().containers().iter_mut() {
+    } else if let Some(template) = inventory::pods::template_mut(&mut applied) {
+        PodTemplateSpec::edit(template).metadata().annotations().remove_key(RESTARTED_AT);
+        for container in PodTemplateSpec::edit(template).spec().containers().iter_mut() {
             Container::edit(container).env().remove();
         }
     }

@@ -5,7 +5,7 @@ use compose::release::{SERVICE, VERSION};
 use compose::sharing::is_exclusive;
 use inventory::entry::Entry;
 use inventory::{Inventory, pods};
-use objects::views::{Object, Pod, Service, ServiceType, Workload};
+use objects::views::{Object, Pod, PodTemplateSpec, Service, ServiceType, Workload};
 use objects::{Value, ValueExt, registry};
 use std::collections::BTreeSet;
 
@@ -14,10 +14,10 @@ pub(crate) const PROJECT: &str = inventory::target::PROJECT;
 /// On a workload: the names of its files, between slashes. All files of a directory have the same project name by default.
 pub(crate) const FILE: &str = "deploy.balsa.dev/file";
 /// The kinds that are deleted with their service. Claims stay, and Secrets stay while a release or a revision uses them.
-pub(crate) const REMOVED_KINDS: [Kind; 6] =
-    [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::DaemonSet, Kind::Job, Kind::NetworkPolicy];
+pub(crate) const REMOVED_KINDS: [Kind; 7] =
+    [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::DaemonSet, Kind::Job, Kind::CronJob, Kind::NetworkPolicy];
 /// The kinds that a service can become.
-pub(crate) const WORKLOADS: [Kind; 3] = [Kind::Deployment, Kind::DaemonSet, Kind::Job];
+pub(crate) const WORKLOADS: [Kind; 4] = [Kind::Deployment, Kind::DaemonSet, Kind::Job, Kind::CronJob];
 
 /// A project, and what is known of its cluster.
 #[derive(Clone, Copy)]
@@ -97,6 +97,20 @@ pub(crate) fn is_job(object: &Value) -> bool {
     kind(object) == Kind::Job
 }
 
+/// Whether it is a service with a schedule.
+pub(crate) fn is_task(object: &Value) -> bool {
+    kind(object) == Kind::CronJob
+}
+
+/// The kind of the object that owns a workload's pods.
+pub(crate) fn controller_of_pods(workload: &Value) -> Kind {
+    match kind(workload) {
+        Kind::Deployment => Kind::ReplicaSet,
+        Kind::CronJob => Kind::Job,
+        own => own,
+    }
+}
+
 /// Whether a Job ends with its first failure.
 pub(crate) fn runs_once(workload: &Value) -> bool {
     is_job(workload) && objects::views::Job::of(workload).spec().backoff_limit() == Some(0)
@@ -115,9 +129,15 @@ pub(crate) fn has_condition(object: &Value, ty: &str) -> bool {
     Object::of(object).status().conditions().is_true(ty)
 }
 
+/// Empty for an object that has none.
+pub(crate) fn template(workload: &Value) -> PodTemplateSpec<'_> {
+    let spec = Workload::of(workload).spec();
+    if is_task(workload) { spec.job_template().spec().template() } else { spec.template() }
+}
+
 /// Of a workload.
 pub(crate) fn version(workload: &Value) -> Option<&str> {
-    Workload::of(workload).spec().template().annotation(VERSION)
+    template(workload).annotation(VERSION)
 }
 
 pub(crate) fn image(workload: &Value) -> &str {

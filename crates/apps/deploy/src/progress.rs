@@ -116,6 +116,7 @@ pub(crate) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Prog
         {
             Progress::Failed("another command has scaled it to 0 replicas".into())
         }
+        Some(present) if object::is_task(present) => Progress::Done(None),
         Some(present) => of_workload(present, needed, cluster),
     }
 }

@@ -11,7 +11,7 @@ use compose::images::Resolved;
 use compose::release::{HealthPaths, short_digest};
 use objects::compose::{Dependency, FILL_FROM};
 use objects::images::KEPT_IMAGES;
-use objects::views::{Secret, Workload};
+use objects::views::Secret;
 use objects::{Value, json};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +124,7 @@ impl ReleaseSpec {
     pub(crate) fn built_in_images(&self) -> BTreeSet<oci::Image> {
         let mut names = Vec::new();
         for workload in self.workloads() {
-            let files = Workload::of(workload).spec().template().annotation(FILL_FROM).unwrap_or_default();
+            let files = object::template(workload).annotation(FILL_FROM).unwrap_or_default();
             names.extend(serde_json::from_str::<BTreeMap<String, String>>(files).unwrap_or_default().into_values());
             names.push(object::image(workload).into());
         }

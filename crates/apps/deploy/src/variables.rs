@@ -4,7 +4,7 @@ use crate::object::{self, PROJECT};
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use compose::release::{SERVICE, VERSION, short_digest};
-use objects::views::{Container, EnvFromSource, Object, Workload};
+use objects::views::{Container, EnvFromSource, Object, PodTemplateSpec};
 use objects::{Value, ValueExt, json};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +154,8 @@ impl Variables {
         let earlier = object::version(workload).unwrap_or_default();
         let mut version = earlier.split('.').next().unwrap_or_default().to_string();
         let has_changed = !data.is_empty() || earlier != version;
-        let container = Workload::edit(workload).spec().template().spec().containers().iter_mut().next()?;
+        let template = inventory::pods::template_mut(workload)?;
+        let container = PodTemplateSpec::edit(template).spec().containers().iter_mut().next()?;
         let mut sources = Container::of(container).env_from().to_vec();
         sources.retain(|source| !EnvFromSource::of(source).secret_ref().name().starts_with(&prefix));
         if !data.is_empty() {
@@ -163,7 +164,7 @@ impl Variables {
         }
         if has_changed {
             Container::edit(container).env_from().set(sources);
-            Workload::edit(workload).spec().template().metadata().annotations().insert(VERSION, version);
+            PodTemplateSpec::edit(template).metadata().annotations().insert(VERSION, version);
         }
         if data.is_empty() {
             return None;

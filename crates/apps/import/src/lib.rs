@@ -165,7 +165,7 @@ async fn load_referents(rest: &Rest, report: &Report, cluster: &mut Inventory) {
 
 /// Keeps an import from rewriting a deployed project, whose Services and Ingresses need the names of its ports.
 fn protect_deployed(report: &mut Report, cluster: &Inventory) {
-    const KINDS: [&str; 6] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "NetworkPolicy"];
+    const KINDS: [&str; 7] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "CronJob", "NetworkPolicy"];
     let Some(namespace) = &report.project_namespace else { return };
     for entry in &mut report.entries {
         let mut present = KINDS.iter().filter_map(|kind| cluster.get(kind, namespace, &entry.name));

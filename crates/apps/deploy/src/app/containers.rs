@@ -93,11 +93,13 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
         let contents = transaction.history.intended().map(|release| release.contents.clone()).unwrap_or_default();
         let runs_once = |one: &&Value| {
             let has_ended = has_condition(one, "Complete") || has_condition(one, "Failed");
-            object::runs_once(one) || (is_job(one) && (has_ended || contents.is_awaited(name(one))))
+            object::runs_once(one)
+                || object::is_task(one)
+                || (is_job(one) && (has_ended || contents.is_awaited(name(one))))
         };
         let mut workloads = args.services.iter().map(|service| workload(live, service)).collect::<Result<Vec<_>>>()?;
         if let Some(job) = workloads.iter().copied().find(runs_once) {
-            bail!("{0} runs once; run it again with `balsa app run {0}`", name(job));
+            bail!("{0} runs once or on a schedule; run it with `balsa app run {0}`", name(job));
         }
         if workloads.is_empty() {
             let is_stopped = |one: &&Value| Workload::of(&crate::merge::applied(one)).spec().replicas() == Some(0);

@@ -15,7 +15,6 @@ use anyhow::{Context, Result, ensure};
 use cli_support::output::print_table;
 use cli_support::text::printable;
 use objects::Value;
-use objects::views::Workload;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -65,7 +64,7 @@ struct Settings {
 /// Those that `kubectl set env` has added. They take precedence over all others.
 fn added_by_hand<'a>(live: LiveState<'a>) -> impl Iterator<Item = (&'a Value, &'a str)> {
     live.own(&object::WORKLOADS).flat_map(|workload| {
-        let container = Workload::of(workload).spec().template().spec().containers().first().unwrap_or_default();
+        let container = object::template(workload).spec().containers().first().unwrap_or_default();
         container.env().iter().map(move |variable| (workload, variable.name()))
     })
 }

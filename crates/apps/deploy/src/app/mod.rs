@@ -6,6 +6,7 @@ mod logs;
 mod ps;
 pub(crate) mod releases;
 mod run;
+mod tasks;
 mod volumes;
 
 use crate::kind::Kind;
@@ -28,7 +29,8 @@ pub enum Command {
     /// Run a command in a service's container, with a terminal if you have one.
     #[command(after_help = "Examples:\n  balsa app exec web -- sh\n  balsa app exec db -- pg_dump -U shop > shop.sql")]
     Exec(containers::Exec),
-    /// Run a one-off command in a new container, with a service's image, variables and volumes.
+    /// Run a one-off command in a new container, with a service's image, variables and volumes. Without a command, start a
+    /// scheduled service now.
     #[command(
         after_help = "Examples:\n  balsa app run web -- python manage.py createsuperuser\n  balsa app run migrate"
     )]

@@ -1,6 +1,7 @@
 //! `balsa app ps`.
 
 use super::Scope;
+use super::tasks::{self, Outcome, Runs};
 use crate::kind::Kind;
 use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_entrance, name};
 use crate::progress::{self, Progress};
@@ -38,6 +39,32 @@ struct Row<'a> {
     image: &'a str,
     nodes: BTreeSet<&'a str>,
     urls: Vec<String>,
+    /// Of a scheduled service.
+    #[serde(flatten)]
+    runs: Option<Runs>,
+}
+
+fn state_of_task(runs: &Runs) -> (&'static str, String) {
+    match runs.last_run.as_ref().map(|run| run.result) {
+        Some(Outcome::Running) => ("running", String::new()),
+        Some(Outcome::Failed) => ("failing", "its last run has failed; see `balsa app logs`".into()),
+        _ if runs.next_run.is_none() => ("stopped", String::new()),
+        _ => ("scheduled", String::new()),
+    }
+}
+
+fn print_tasks(rows: &[Row]) {
+    let mut table = vec![["TASK", "SCHEDULE", "LAST RUN", "RESULT", "NEXT RUN"].map(String::from).to_vec()];
+    for (service, runs) in rows.iter().filter_map(|row| Some((row.service, row.runs.as_ref()?))) {
+        let last = runs.last_run.as_ref();
+        let cells = [last.map(|run| run.time.as_str()), last.map(|run| run.result.as_str()), runs.next_run.as_deref()];
+        let cells = [service, &runs.schedule].into_iter().chain(cells.map(|cell| cell.unwrap_or("-")));
+        table.push(cells.map(printable).collect());
+    }
+    if table.len() > 1 {
+        println!("");
+        print_table(&table);
+    }
 }
 
 fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
@@ -48,7 +75,9 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
         live.pods(service).filter(|pod| !object::is_deleted(pod) && !object::is_replaced(pod, workload)),
     );
     let ready = pods.iter().filter(|pod| has_condition(pod, "Ready")).count();
+    let runs = object::is_task(workload).then(|| tasks::runs(workload, live, cli_support::now()));
     let (state, cause) = match progress::of(workload, Condition::Ready, live.cluster) {
+        _ if let Some(runs) = &runs => state_of_task(runs),
         _ if has_condition(workload, "Complete") => ("completed", String::new()),
         _ if view.spec().replicas() == Some(0) => ("stopped", String::new()),
         Progress::Done(_) | Progress::Running(_) => ("running", String::new()),
@@ -69,6 +98,7 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
         image: object::image(workload),
         nodes: pods.iter().map(|pod| Pod::of(pod).spec().node_name()).filter(|node| !node.is_empty()).collect(),
         urls: entrances.flat_map(|entrance| urls::of(entrance, live)).collect(),
+        runs,
     }
 }
 
@@ -92,6 +122,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     };
     let header = ["SERVICE", "STATE", "READY", "RESTARTS", "NODES", "URLS"].map(String::from).into();
     print_table(&Vec::from_iter([header].into_iter().chain(rows.iter().map(cells))));
+    print_tasks(&rows);
     rows.iter()
         .filter(|row| !row.cause.is_empty())
         .for_each(|row| eprintln!("{}: {}", row.service, printable(&row.cause)));

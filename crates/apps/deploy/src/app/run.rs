@@ -14,7 +14,7 @@ use cli_support::output;
 use cli_support::text::printable;
 use image_build::Settings;
 use inventory::{causes, pods};
-use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy, Workload};
+use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy};
 use objects::{Value, json};
 use protos::objects::{ExecStart, LogsRequest};
 use std::io::IsTerminal;
@@ -63,7 +63,7 @@ fn literal(word: &str) -> String {
 }
 
 fn pod(workload: &Value, args: &Args, streams: Streams, variables: &[Assignment], name: &str) -> Value {
-    let template = Workload::of(workload).spec().template();
+    let template = object::template(workload);
     let networks = template.metadata().labels().iter().filter(|(key, _)| compose::isolation::is_network_label(key));
     let labels = Value::from_iter(networks.chain([(RUN, name)]));
     let metadata = json!({"name": name, "labels": labels, "annotations": template.metadata().annotations()});
@@ -203,6 +203,10 @@ pub(super) async fn run(args: &Args) -> Result<i32> {
     // After a rollback, a one-off service is missing in the cluster, or is that of the failed release.
     let recorded = history.intended().and_then(|release| release.contents.workload(&compose::label(&args.service)));
     let workload = recorded.filter(|one| object::is_job(one)).map_or_else(|| workload(live, &args.service), Ok)?;
+    if object::is_task(workload) && args.command.is_empty() && args.entrypoint.is_none() && variables.is_empty() {
+        let pod = super::tasks::start(&project, workload, live, args.timeout).await?;
+        return follow(&project, &pod, Streams { has_input: false, is_terminal: false }, args.timeout).await;
+    }
     let is_terminal = !args.no_tty && cli_support::exec::has_terminal();
     let streams = Streams { has_input: args.interactive || std::io::stdin().is_terminal(), is_terminal };
     let name = format!("{}-run-{:06x}", name(workload), cli_support::seed() >> 40);

@@ -243,6 +243,7 @@ impl<'a> Planner<'a> {
         self.delete_leftovers(|object| kind(object) != Kind::NetworkPolicy);
         let updated =
             self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new() && !write.is_transitional);
+        let updated = updated.filter(|write| !object::is_task(&write.object));
         let workloads = Vec::from_iter(updated.map(|write| write.object.clone()));
         let until_gone =
             self.plan.writes().any(|write| write.is_transitional && kind(&write.object) == Kind::NetworkPolicy);
@@ -287,6 +288,7 @@ impl Plan {
         planner.add_prerequisites();
         planner.update_workloads();
         planner.switch_entrances();
+        planner.update_tasks();
         planner.plan.steps.push(Step::Commit);
         planner.remove_remains();
         let mut seen = BTreeSet::new();

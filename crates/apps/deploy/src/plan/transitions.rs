@@ -5,7 +5,7 @@ use crate::object::{LiveState, name};
 use crate::render::DesiredState;
 use compose::backends::workload_name;
 use compose::isolation::network_peers;
-use objects::views::{NetworkPolicy, Service, Workload};
+use objects::views::{NetworkPolicy, Service};
 use objects::{Value, json};
 
 fn union(mut items: Vec<Value>, others: Vec<Value>) -> Vec<Value> {
@@ -24,7 +24,7 @@ fn widened(policy: &Value, other: Option<&Value>, other_workload: &Value) -> Val
     let (ingress, egress) = match other.map(|other| NetworkPolicy::of(other).spec()) {
         Some(other) => (other.ingress().to_vec(), other.egress().to_vec()),
         None => {
-            let template = Workload::of(other_workload).spec().template();
+            let template = crate::object::template(other_workload);
             let published = template.spec().containers().iter().flat_map(|container| container.ports());
             let published = published.filter(|port| !port.name().starts_with("http"));
             let ports = Vec::from_iter(

@@ -199,8 +199,31 @@ impl Planner<'_> {
         is_changed || has_restarted
     }
 
+    /// These come last, so that no run starts with the code of a release that fails.
+    pub(super) fn update_tasks(&mut self) {
+        let live = self.live;
+        let filled = self
+            .plan
+            .steps
+            .iter()
+            .filter_map(|step| if let Step::Copy(volume, _) = step { Some(volume) } else { None });
+        let mut copied = BTreeSet::from_iter(filled.map(|volume| volume.claim.clone()));
+        let mut awaited = Vec::new();
+        for task in self.of_kind(Kind::CronJob) {
+            self.delete_leftovers(|old| is_workload(old) && name(old) == name(&task));
+            self.copy_directories(&task, &mut copied, |claim| live.get(Kind::Claim, claim).is_none());
+            if self.write(&task, false) {
+                awaited.push(Awaited { object: task, condition: Condition::Ready, is_changed: true });
+            }
+        }
+        if !awaited.is_empty() {
+            self.plan.steps.push(Step::Wait(awaited, None));
+        }
+    }
+
     pub(super) fn update_workloads(&mut self) {
-        let workloads = Vec::from_iter(self.objects.iter().filter(|object| is_workload(object)).cloned());
+        let workloads = self.objects.iter().filter(|object| is_workload(object) && !object::is_task(object));
+        let workloads = Vec::from_iter(workloads.cloned());
         let (mut awaited, mut copied) = (Vec::new(), BTreeSet::new());
         // New claims are filled first, because a failed release can be completed without its files.
         let live = self.live;

@@ -242,7 +242,9 @@ impl Cluster {
     }
 
     pub(super) fn settle(&mut self) {
-        for workload in Vec::from_iter(self.objects.values().filter(|object| object::is_workload(object)).cloned()) {
+        for workload in Vec::from_iter(
+            self.objects.values().filter(|object| object::is_workload(object) && !object::is_task(object)).cloned(),
+        ) {
             self.control(&workload);
         }
         self.give_addresses();
@@ -250,6 +252,9 @@ impl Cluster {
 
     fn works(&self, Awaited { object, condition, .. }: &Awaited) -> bool {
         let Some(present) = self.objects.get(&subject(object)) else { return false };
+        if object::is_task(object) {
+            return true;
+        }
         if object::is_entrance(object) {
             return !object::addresses(present).is_empty();
         }

@@ -265,3 +265,25 @@ fn a_service_on_a_shared_volume_updates_and_rolls_back_without_stopping() {
         assert!(outcome.seen.iter().all(|(_, page)| page.is_some()) && site(world).starts_with("web 1 b"));
     }
 }
+
+#[test]
+fn a_task_has_the_image_and_the_variables_of_the_current_release() {
+    let world = &mut world();
+    let task = "task: {build: web, restart: always, x-balsa-schedule: {cron: '0 3 * * *', time_zone: Europe/Paris, timeout: 1h}}";
+    let template =
+        |world: &World| world.cluster.get("CronJob", "shop", "task").unwrap()["spec"]["jobTemplate"]["spec"].clone();
+    check(world, &[WEB, task], "--env=KEY=1", "ok Create CronJob shop/task");
+    let first = template(world);
+    assert_eq!((&first["backoffLimit"], &first["activeDeadlineSeconds"]), (&0.into(), &3_600.into()));
+    check(world, &[WEB, task], "", "ok No changes.");
+    edits::write_image(&world.path("shop").join("web"), "2", "").unwrap();
+    check(world, &[&WEB.replace("[a]", "[crash]"), task], "", "failed was rolled back");
+    assert_eq!(template(world), first);
+    check(world, &[WEB, task], "--env=KEY=2", "ok");
+    let [old, new] = [first, template(world)].map(|spec| spec["template"]["spec"]["containers"][0].clone());
+    assert!(old["image"] != new["image"] && old["envFrom"] != new["envFrom"]);
+    check(world, &[WEB, &task.replace("time_zone", "timezone")], "", "failed unknown field `timezone`");
+    check(world, &[WEB, &task.replace("0 3", "0 25")], "", "failed x-balsa-schedule");
+    check(world, &[&WEB.replacen('{', "{depends_on: [task], ", 1), task], "", "failed nothing can wait for it");
+    check(world, &[WEB], "", "ok Delete CronJob shop/task");
+}
