@@ -1,5 +1,6 @@
 //! Translates a Compose project. Format: github.com/compose-spec/compose-spec.
 
+pub mod arguments;
 pub mod backends;
 pub mod builds;
 mod claims;

@@ -244,6 +244,7 @@ fn modernize(service: &mut Translated, model: &Model, cluster: &Inventory) {
     }
     remove_unused_volume(workload, model.service(&service.parts.service));
     Deployment::edit(workload).spec().template().metadata().labels().insert(PROJECT_LABEL, super::label(&model.name));
+    super::arguments::hide(service, model);
 }
 
 fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {

@@ -330,3 +330,17 @@ fn a_service_that_forbids_restarts_runs_once() {
     assert_eq!(attempts("command: x", ""), Some((i32::MAX.into(), true)));
     assert_eq!(attempts("deploy: {restart_policy: {condition: none}}, expose: [80]", "a.test"), None);
 }
+
+#[test]
+fn no_pod_has_the_value_of_a_variable_in_its_spec() {
+    let service = "{image: r, restart: always, command: 'redis --pass=${PASS} -p ${PORT}', healthcheck: {test: 'ping -a ${PASS}'}}";
+    let model =
+        model(&[("compose.yaml", &format!("services: {{r: {service}}}")), (".env", "PASS='hunter$2'\nPORT=80")]);
+    let (_, release) = deployed_to(&Inventory::default(), model, "", Value::Null).unwrap();
+    let workload = find(&release, "Deployment", "r");
+    assert!(!workload.to_string().contains("hunter"), "{workload}");
+    let words = workload["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap();
+    let secret = find(&release, "Secret", "r-arguments");
+    let revealed = Vec::from_iter(words.iter().map(|word| arguments::reveal(word.as_str().unwrap(), &secret)));
+    assert_eq!(revealed, ["redis", "--pass=hunter$2", "-p", "80"]);
+}

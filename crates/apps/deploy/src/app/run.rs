@@ -12,6 +12,7 @@ use crate::variables::Assignment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::output;
 use cli_support::text::printable;
+use compose::arguments;
 use image_build::Settings;
 use inventory::{causes, pods};
 use objects::views::{Container, NetworkPolicy, Object, Pod, RestartPolicy};
@@ -94,17 +95,17 @@ fn pod(workload: &Value, args: &Args, streams: Streams, variables: &[Assignment]
     pod
 }
 
-/// A pod that only waits, and the command line of `pod`.
-fn sleeping(pod: &Value, image: &Settings) -> (Value, Vec<String>) {
+/// A pod that only waits, and the command line of `pod`. `hidden` is the Secret that has some of its words.
+fn sleeping(pod: &Value, image: &Settings, hidden: &Value) -> (Value, Vec<String>) {
     let (mut idle, own) = (pod.clone(), Pod::of(pod).spec().containers().first().unwrap_or_default());
-    let [command, arguments] =
-        [own.command(), own.args()].map(|words| Vec::from_iter(words.iter().map(|word| word.replace("$$", "$"))));
+    let [command, words] = [own.command(), own.args()]
+        .map(|words| Vec::from_iter(words.iter().map(|word| arguments::reveal(word, hidden))));
     Pod::edit(&mut idle).spec().termination_grace_period_seconds().set(1);
     for container in Pod::edit(&mut idle).spec().containers().iter_mut().take(1) {
         Container::edit(container).command().set(vec!["sleep".to_string(), LIFE_MAX_S.to_string()]);
         Container::edit(container).args().remove();
     }
-    (idle, image.command_line(&command, &arguments))
+    (idle, image.command_line(&command, &words))
 }
 
 /// The service's NetworkPolicy, for the pod.
@@ -211,10 +212,13 @@ pub(super) async fn run(args: &Args) -> Result<i32> {
     let streams = Streams { has_input: args.interactive || std::io::stdin().is_terminal(), is_terminal };
     let name = format!("{}-run-{:06x}", name(workload), cli_support::seed() >> 40);
     let (pod, policy) = (pod(workload, args, streams, &variables, &name), policy(live, object::name(workload), &name));
+    let hidden =
+        object::secrets(workload).into_iter().find(|secret| arguments::is_secret_of(object::name(workload), secret));
+    let hidden = hidden.and_then(|secret| live.get(Kind::Secret, &secret)).unwrap_or(&Value::Null);
     let mut created = Vec::new();
     let work = async {
         if let Some((idle, command)) =
-            history.image(object::image(workload)).map(|image| sleeping(&pod, &image.settings))
+            history.image(object::image(workload)).map(|image| sleeping(&pod, &image.settings, hidden))
         {
             ensure!(!command.is_empty(), "the service has no command; specify one");
             let idle = start(&project, &idle, policy.as_ref(), &mut created).await?;
