@@ -129,6 +129,11 @@ pub fn is_volume_of(claim: &Value, project: &str) -> bool {
     !is_directory && claim.annotation(DOCKER_VOLUME).is_none_or(|name| name.starts_with(&format!("{project}_")))
 }
 
+/// Whether a claim belongs to a service by its name, as that for an image's `VOLUME` does.
+pub fn is_anonymous(claim: &Value) -> bool {
+    recorded_origins(claim).iter().any(|origin| matches!(origin, Origin::Anonymous { .. }))
+}
+
 /// The claim that an earlier import gave to this mount.
 fn earlier_claim(
     origin: &Origin,
@@ -154,8 +159,14 @@ fn earlier_claim(
         let is_directory = matches!(origin, Origin::Directory(_)) && name.starts_with("bind-");
         unlisted(name).filter(|claim| is_directory && claim.annotation(DIGEST).is_some())
     };
-    let claim = claims()
-        .find(lists_it)
+    let before_rename = || {
+        let Origin::Anonymous { service, target } = origin else { return None };
+        let service = model.service(service).get(extensions::RENAMED_FROM)?.as_str()?.into();
+        let earlier = Origin::Anonymous { service, target: target.clone() };
+        claims().find(|claim| recorded_origins(claim).contains(&earlier))
+    };
+    let claim = before_rename()
+        .or_else(|| claims().find(lists_it))
         .or_else(|| claims().find(has_its_name))
         .or_else(|| unlisted(&origin.plain_name()))
         .or_else(mounted)?;

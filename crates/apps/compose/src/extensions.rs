@@ -9,6 +9,8 @@ pub(crate) const BACKUP: &str = "x-balsa-backup";
 pub(crate) const SHARED: &str = "x-balsa-shared";
 /// The service runs as a CronJob.
 pub(crate) const SCHEDULE: &str = "x-balsa-schedule";
+/// The earlier name of a service.
+pub(crate) const RENAMED_FROM: &str = "x-balsa-renamed-from";
 
 const PREFIX: &str = "x-balsa";
 /// A key that differs from one of ours by this many letters is a misspelling.
@@ -19,6 +21,7 @@ const FREE_FORM: [&str; 7] = ["environment", "labels", "annotations", "args", "d
 /// Each key, with a place where it applies. `*` stands for a name or an index.
 const KEYS: &[(&str, &[&str])] = &[
     (BACKUP, &["volumes", "*"]),
+    (RENAMED_FROM, &["services", "*"]),
     (SCHEDULE, &["services", "*"]),
     (SHARED, &["volumes", "*"]),
     (SHARED, &["services", "*", "volumes", "*"]),
@@ -57,6 +60,9 @@ fn check_value(key: &str, value: &Value, path: &[String]) -> Result<()> {
     let is_flag = super::fields::scalar(value).is_some_and(|text| text == "true" || text == "false");
     if key == SHARED && !is_flag {
         bail!("{}.{key}: must be true or false", path.join("."));
+    }
+    if key == RENAMED_FROM && !value.is_string() {
+        bail!("{}.{key}: must be the earlier name of the service", path.join("."));
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ mod tasks;
 mod tests;
 mod words;
 
-pub use claims::{SCHEDULED_BY_FILE, is_volume_of};
+pub use claims::{SCHEDULED_BY_FILE, is_anonymous, is_volume_of};
 pub use fields::label;
 pub use load::variables::Variables;
 pub use load::{Located, Model, Source, is_project, read_env_file};
@@ -133,6 +133,24 @@ impl Model {
         let enabled = enabled_services(self, options, &mut Vec::new())?;
         selected.retain(|name| enabled.contains_key(name));
         Ok(selected)
+    }
+
+    /// The new name of each service that was renamed, by its earlier name.
+    pub fn renames(&self) -> Result<BTreeMap<String, String>> {
+        let mut renames = BTreeMap::new();
+        for (new, service) in self.services() {
+            let Some(old) = service.get(extensions::RENAMED_FROM).and_then(Value::as_str) else { continue };
+            let key = format!("services.{new}.{}", extensions::RENAMED_FROM);
+            ensure!(
+                self.service(old).is_null(),
+                "{key}: the project has a service {old}; rename in one deploy, and reuse the name in another"
+            );
+            ensure!(
+                renames.insert(old.to_string(), new.clone()).is_none(),
+                "{key}: another service was also renamed from {old}"
+            );
+        }
+        Ok(renames)
     }
 
     /// A path of the model on this host.

@@ -78,7 +78,7 @@ pub struct Args {
 /// The changes that are rejected without a flag.
 #[derive(Clone, Copy, Default, clap::Args)]
 pub(crate) struct Allowed {
-    /// Also delete the project's services that were deployed from another file or another place.
+    /// Also delete the project's services that were deployed from another file or another place, or that look renamed.
     #[arg(long)]
     pub(crate) remove_orphans: bool,
     /// Replace a project of the same name that was deployed from another repository or another directory of it.

@@ -13,7 +13,7 @@ use crate::render::{self, Input, RenderOutput};
 use crate::stock::Resolver;
 use crate::transaction::{self, PlannedRelease, Transaction};
 use crate::variables::{Assignment, Variables};
-use crate::{guards, hosts, isolation, nodes, warn};
+use crate::{guards, hosts, isolation, nodes, renames, warn};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
@@ -42,6 +42,20 @@ pub(crate) struct Known<'a> {
 }
 
 impl Request {
+    /// A rename takes effect when its service is deployed.
+    fn renames(&self) -> Result<renames::Renames> {
+        let mut renames = self.model.renames()?;
+        renames.retain(|_, new| self.selected.contains(new));
+        Ok(renames)
+    }
+
+    /// The previous release, under the present names of its services.
+    fn inherited(&self, history: &History) -> Result<ReleaseSpec> {
+        let mut earlier = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
+        renames::of_settings(&mut earlier, &self.renames()?);
+        Ok(earlier)
+    }
+
     fn variables(&self, earlier: &ReleaseSpec) -> Variables {
         let mut variables = earlier.variables.clone();
         self.assignments.iter().for_each(|assignment| variables.set(assignment));
@@ -50,7 +64,7 @@ impl Request {
 
     /// Pure, apart from reading the mounted files.
     pub(crate) fn render(&self, known: &Known, history: &History, live: LiveState) -> Result<RenderOutput> {
-        let earlier = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
+        let earlier = self.inherited(history)?;
         // The services that are not deployed affect the others, through their networks, aliases and volumes.
         let mut images = known.services.clone();
         for (service, definition) in self.model.services().filter(|(service, _)| !self.selected.contains(*service)) {
@@ -59,7 +73,8 @@ impl Request {
                 images.insert(service.clone(), image);
             }
         }
-        let known_hosts = hosts::remembered(live, history);
+        let mut known_hosts = hosts::remembered(live, history);
+        renames::of_hosts(&mut known_hosts, &self.renames()?);
         let input = Input {
             model: &self.model,
             options: &self.options,
@@ -96,6 +111,9 @@ impl Request {
         }
         let mut obstacles = [guards::data(plan, wanted, live, allowed), guards::backends(plan, wanted)].concat();
         obstacles.extend(guards::unfinished(wanted, history, live));
+        if let Some(last) = history.succeeded().next() {
+            obstacles.extend(renames::obstacles(wanted, &last.contents, live, allowed.remove_orphans));
+        }
         if !plan.is_empty() {
             obstacles.extend(guards::lost_variables(&source, history));
         }
@@ -248,7 +266,7 @@ async fn prepare(
 ) -> Result<PlannedRelease> {
     let (live, history) = (transaction.live(), &transaction.history);
     let draft = request.render(&Known { services: &images.built, directories: &images.directories }, history, live)?;
-    let earlier = history.intended().map(|release| release.contents.images.clone()).unwrap_or_default();
+    let earlier = request.inherited(history)?.images;
     let resolver = Resolver { project: transaction.project, live, earlier: &earlier, pulls_all: args.pull };
     let mut resolution = resolver.resolve(&request.model, &images.built, &draft.wanted).await;
     if !transaction.snapshot.has_namespace(transaction.project) {

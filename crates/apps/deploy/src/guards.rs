@@ -117,7 +117,9 @@ pub(crate) fn data(plan: &Plan, wanted: &DesiredState, live: LiveState, allowed:
     }
     let written = plan.writes().filter(|write| is_workload(&write.object) && write.starts_pods());
     let written = written.filter(|write| !object::is_task(&write.object));
-    let names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
+    let mut names = BTreeSet::from_iter(written.map(|write| name(&write.object)));
+    let renamed = Vec::from_iter(names.iter().filter_map(|name| wanted.predecessors.get(*name)));
+    names.extend(renamed.into_iter().map(String::as_str));
     names
         .into_iter()
         .filter_map(|name| {
@@ -179,7 +181,7 @@ pub(crate) fn other_project(
     }
     let is_removed = |workload: &&Value| {
         wanted.contents.workload(name(workload)).is_none()
-            && !wanted.proxies.iter().any(|proxy| proxy == name(workload))
+            && !wanted.proxies.iter().chain(wanted.predecessors.values()).any(|other| other == name(workload))
     };
     let removed = Vec::from_iter(present.iter().copied().filter(is_removed));
     let remedy = "pass --remove-orphans to delete that, or use another --namespace";

@@ -27,6 +27,7 @@ mod progress;
 mod project;
 mod quota;
 mod release;
+mod renames;
 mod render;
 mod retention;
 mod rollback;

@@ -50,6 +50,8 @@ pub(crate) struct DesiredState {
     pub(crate) copies: Vec<Volume>,
     /// What chooses the node of new claims that services share.
     pub(crate) options: Options,
+    /// The earlier name of each workload that was renamed.
+    pub(crate) predecessors: BTreeMap<String, String>,
 }
 
 #[derive(Default)]
@@ -143,6 +145,12 @@ fn untouched(input: &Input, live: LiveState) -> BTreeSet<String> {
         names.extend(live.own(&REMOVED_KINDS).filter_map(object::owner));
     }
     input.selected.iter().for_each(|name| _ = names.remove(&label(name)));
+    // A service that is deployed under its new name replaces the old one, also in a deploy of some services.
+    for (old, new) in input.model.renames().unwrap_or_default() {
+        if input.selected.contains(&new) {
+            names.remove(&label(&old));
+        }
+    }
     names
 }
 
@@ -271,6 +279,7 @@ pub(crate) fn render(input: &Input, live: LiveState) -> Result<RenderOutput> {
     rendered.add_untouched(&kept_hosts, live);
     rendered.wanted.proxies = if input.hosts.is_empty() { Vec::new() } else { input.model.proxies() };
     rendered.route_notes = route_notes;
+    rendered.wanted.predecessors = input.model.renames()?.iter().map(|(old, new)| (label(new), label(old))).collect();
     rendered.wanted.options = input.options.clone();
     let contents = &mut rendered.wanted.contents;
     let remember = |ingress: &Value| {

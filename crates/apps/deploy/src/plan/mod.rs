@@ -18,7 +18,8 @@ use compose::colocation;
 use inventory::target::DIGEST;
 use inventory::volume::Volume;
 use objects::compose::Condition;
-use objects::views::Service;
+use objects::kinds::service::pool_addresses;
+use objects::views::{Service, Workload};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,6 +130,37 @@ impl<'a> Planner<'a> {
         self.plan.deletions().any(|deleted| object::is_same(deleted, present))
     }
 
+    /// The number that `balsa app scale` or an autoscaler gave a service under its earlier name.
+    fn inherited_replicas(&self, workload: &Value) -> Option<i64> {
+        let old = self.live.get(Kind::Deployment, self.wanted.predecessors.get(name(workload))?)?;
+        let now = Workload::of(old).spec().replicas()?;
+        let stated = Workload::of(&merge::applied(old)).spec().replicas();
+        let is_kept = now > 0 && stated == Workload::of(workload).spec().replicas() && !object::stops_first(workload);
+        is_kept.then_some(now)
+    }
+
+    /// A new Service asks for the pool address of the one that it replaces. It gets that when the old one is deleted.
+    fn with_inherited_address(&self, service: &Value) -> Option<Value> {
+        if kind(service) != Kind::Service
+            || self.live.counterpart(service).is_some_and(|own| !object::addresses(own).is_empty())
+        {
+            return None;
+        }
+        let ports =
+            |service: &Value| BTreeSet::from_iter(Service::of(service).spec().ports().iter().map(|port| port.port()));
+        let predecessor = object::owner(service).and_then(|owner| self.wanted.predecessors.get(&owner));
+        let is_replaced = |old: &&&Value| object::owner(old).as_ref() == predecessor || ports(old) == ports(service);
+        let leftovers = self.leftovers.iter().filter(|old| kind(old) == Kind::Service && is_entrance(old));
+        let address = leftovers.filter(is_replaced).find_map(|old| pool_addresses(old).first().copied())?.to_string();
+        let is_asked = |write: &Write| Service::of(&write.object).spec().load_balancer_ip() == address;
+        if self.plan.writes().any(is_asked) {
+            return None;
+        }
+        let mut asking = service.clone();
+        Service::edit(&mut asking).spec().load_balancer_ip().set(address);
+        Some(asking)
+    }
+
     /// What a new object starts with, beyond the release.
     fn initial(&self, object: &Value) -> Value {
         match kind(object) {
@@ -137,6 +169,9 @@ impl<'a> Planner<'a> {
             }
             Kind::Claim if let Some(node) = self.claim_nodes.get(name(object)) => {
                 json!({"metadata": {"annotations": {objects::storage::SELECTED_NODE: node}}})
+            }
+            Kind::Deployment if let Some(replicas) = self.inherited_replicas(object) => {
+                json!({"spec": {"replicas": replicas}})
             }
             _ => Value::Null,
         }
@@ -219,7 +254,10 @@ impl<'a> Planner<'a> {
         let is_deploy = matches!(self.mode, Mode::Deploy { .. });
         let mut awaited = Vec::new();
         for object in entrances {
-            let is_changed = self.write(&object, false);
+            let is_changed = match self.with_inherited_address(&object) {
+                Some(asking) => self.write(&asking, true),
+                None => self.write(&object, false),
+            };
             if is_changed || is_deploy {
                 awaited.push(Awaited { object, condition: Condition::Ready, is_changed });
             }
@@ -237,8 +275,8 @@ impl<'a> Planner<'a> {
     }
 
     fn remove_remains(&mut self) {
-        for service in self.of_kind(Kind::Service).iter().filter(|service| !is_entrance(service)) {
-            self.write(service, false);
+        for service in self.of_kind(Kind::Service) {
+            self.write(&service, false);
         }
         self.delete_leftovers(|object| kind(object) != Kind::NetworkPolicy);
         let updated =

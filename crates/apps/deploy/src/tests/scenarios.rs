@@ -287,3 +287,28 @@ fn a_task_has_the_image_and_the_variables_of_the_current_release() {
     check(world, &[&WEB.replacen('{', "{depends_on: [task], ", 1), task], "", "failed nothing can wait for it");
     check(world, &[WEB], "", "ok Delete CronJob shop/task");
 }
+
+#[test]
+fn what_belongs_to_a_service_follows_its_rename_or_the_deploy_is_rejected() {
+    let world = &mut world();
+    check(world, &[WEB, DB], "--host=shop.test=web:80 --env=web:VALUE=stored --health-path=/up", "ok");
+    let data = world.page("shop", &Entrance::Port(5432));
+    world.cluster.objects.get_mut("Deployment shop/web").unwrap()["spec"]["replicas"] = 3.into();
+    let rename = |service: &str, old: &str, new: &str| {
+        service.replacen(old, new, 1).replacen('{', &format!("{{x-balsa-renamed-from: {old}, "), 1)
+    };
+    check(
+        world,
+        &[&WEB.replacen("web", "site", 1), DB],
+        "--host=shop.test=site",
+        "failed the variable VALUE, a health path",
+    );
+    check(world, &[WEB, &DB.replacen("db", "store", 1)], "", "failed its data in db-data");
+    let renamed = [rename(WEB, "web", "site"), rename(DB, "db", "store")];
+    check(world, &[&renamed[0], &renamed[1]], "", "ok Delete Deployment shop/web");
+    assert_eq!((site(world), world.page("shop", &Entrance::Port(5432))), ("web 1 a stored |".into(), data));
+    let site = world.cluster.get("Deployment", "shop", "site").unwrap();
+    assert!(site["spec"]["replicas"] == 3 && site.to_string().contains("/up"));
+    check(world, &[&renamed[0], &renamed[1]], "", "ok No changes.");
+    check(world, &[&renamed[0], &DB.replacen("db", "other", 1)], "--remove-orphans", "ok");
+}

@@ -1,0 +1,100 @@
+//! Lets what belongs to a service follow its rename, and rejects a rename that the file does not state. Pure.
+//!
+//! A rename is never guessed, because the wrong service would get another's keys and data.
+
+use crate::hosts::Remembered;
+use crate::kind::Kind;
+use crate::object::{self, LiveState, name};
+use crate::release::ReleaseSpec;
+use crate::render::DesiredState;
+use compose::label;
+use objects::Value;
+use std::collections::BTreeMap;
+
+/// The new name of each service by its old one, both as the file writes them.
+pub(crate) type Renames = BTreeMap<String, String>;
+
+fn move_entry<T>(entries: &mut BTreeMap<String, T>, old: &str, new: &str) {
+    if let Some(value) = entries.remove(old) {
+        entries.entry(new.into()).or_insert(value);
+    }
+}
+
+/// For what a release inherits from the previous one.
+pub(crate) fn of_settings(earlier: &mut ReleaseSpec, renames: &Renames) {
+    for (old, new) in renames {
+        if let Some(mut variables) = earlier.variables.services.remove(&label(old)) {
+            let own = earlier.variables.services.entry(label(new)).or_default();
+            variables.append(own);
+            *own = variables;
+        }
+        move_entry(&mut earlier.health_paths, old, new);
+        move_entry(&mut earlier.images, old, new);
+    }
+}
+
+pub(crate) fn of_hosts(hosts: &mut [Remembered], renames: &Renames) {
+    for host in hosts {
+        let Some((old, new)) = renames.iter().find(|(old, _)| label(old) == host.workload) else { continue };
+        host.workload = label(new);
+        if let Some((written, backend)) = host.written.split_once('=')
+            && let Some(port) = backend.strip_prefix(old.as_str())
+        {
+            host.written = format!("{written}={new}{port}");
+        }
+    }
+}
+
+fn has_variables_of_kubectl(workload: &Value) -> bool {
+    object::template(workload).spec().containers().iter().any(|container| !container.env().is_empty())
+}
+
+/// What a new service would lack, if it were this one under another name.
+fn belongings(old: &Value, spec: &ReleaseSpec, earlier: &ReleaseSpec, live: LiveState) -> Vec<String> {
+    let variables = spec.variables.services.get(name(old)).into_iter().flat_map(BTreeMap::keys);
+    let mut all = Vec::from_iter(variables.map(|variable| format!("the variable {variable}")));
+    if has_variables_of_kubectl(old) {
+        all.push("variables from kubectl".into());
+    }
+    if earlier.health_paths.keys().any(|service| label(service) == name(old)) {
+        all.push("a health path".into());
+    }
+    let is_own = |claim: &&str| live.get(Kind::Claim, claim).is_some_and(compose::is_anonymous);
+    let is_left = |claim: &&str| spec.workloads().all(|other| !object::claims(other).contains(claim));
+    all.extend(
+        object::claims(old).into_iter().filter(is_own).filter(is_left).map(|claim| format!("its data in {claim}")),
+    );
+    all
+}
+
+/// With `removes_orphans`, the user has confirmed that the services which have left the file are removed.
+pub(crate) fn obstacles(
+    wanted: &DesiredState,
+    earlier: &ReleaseSpec,
+    live: LiveState,
+    removes_orphans: bool,
+) -> Vec<String> {
+    let spec = &wanted.contents;
+    let is_added = |new: &&str| earlier.workload(new).is_none() && !wanted.predecessors.contains_key(*new);
+    let added = Vec::from_iter(spec.workloads().map(name).filter(is_added)).join(", ");
+    let mut obstacles = Vec::new();
+    for old in live.own(&object::WORKLOADS).filter(|old| spec.workload(name(old)).is_none()) {
+        let old_name = name(old);
+        if wanted.predecessors.values().any(|renamed| renamed == old_name) {
+            if has_variables_of_kubectl(old) {
+                obstacles.push(format!(
+                    "{old_name} has variables from kubectl, which a rename would lose; remove them, and store them with `balsa app env set`"
+                ));
+            }
+            continue;
+        }
+        let lost = belongings(old, spec, earlier, live).join(", ");
+        if !removes_orphans && !lost.is_empty() && !added.is_empty() {
+            obstacles.push(format!(
+                "{old_name} has left the project with {lost}, and {added} is new. If it was renamed, add \
+                 `x-balsa-renamed-from: {old_name}` to the new service. Otherwise, pass --remove-orphans"
+            ));
+        }
+    }
+    obstacles
+}
