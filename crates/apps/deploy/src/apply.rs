@@ -43,6 +43,8 @@ pub(crate) struct Executor<'a> {
     /// Removes the values of variables from a text.
     pub(crate) hide: &'a dyn Fn(&str) -> String,
     pub(crate) first_starts: FirstStarts,
+    /// Whether each object is printed.
+    pub(crate) is_verbose: bool,
 }
 
 /// One object of a wait.
@@ -115,7 +117,7 @@ impl<'a> Executor<'a> {
         timeout: Duration,
         hide: &'a dyn Fn(&str) -> String,
     ) -> Executor<'a> {
-        Executor { project, lock, timeout, hide, first_starts: FirstStarts::default() }
+        Executor { project, lock, timeout, hide, first_starts: FirstStarts::default(), is_verbose: false }
     }
 
     /// A kind that cannot be listed stays unknown.
@@ -157,7 +159,7 @@ impl<'a> Executor<'a> {
             if let Some(is_created) =
                 self.try_write(write, &mut failure).await.with_context(|| format!("cannot write {subject}"))?
             {
-                if is_created || !write.is_transitional {
+                if self.is_verbose && (is_created || !write.is_transitional) {
                     println!("{} {subject}", if is_created { "Created" } else { "Updated" });
                 }
                 return Ok(());
@@ -202,9 +204,9 @@ impl<'a> Executor<'a> {
             inventory::target::remove(&self.project.cluster.rest, object).await
         };
         removed.with_context(|| format!("cannot delete {subject}"))?;
-        let claims =
-            if is_workload(object) { Vec::from_iter(object::claims(object)).join(", ") } else { String::new() };
-        println!("Deleted {subject}{}{claims}", if claims.is_empty() { "" } else { "; its data stays in " });
+        if self.is_verbose || kind(object) == Kind::Claim {
+            println!("Deleted {subject}");
+        }
         Ok(())
     }
 

@@ -104,6 +104,16 @@ pub(crate) struct Rollout {
     /// Print the failed checks of admission, quotas, room and images as warnings, and continue.
     #[arg(long)]
     pub(crate) no_check: bool,
+    /// Also print each object that changes, and the output of the builder.
+    #[arg(long)]
+    pub(crate) verbose: bool,
+}
+
+impl Rollout {
+    /// For the commands that neither check nor roll back.
+    pub(crate) const fn plain(timeout: Duration) -> Rollout {
+        Rollout { timeout, no_rollback: true, no_check: true, verbose: false }
+    }
 }
 
 impl Args {

@@ -10,7 +10,7 @@ use cli_support::progress::size;
 use compose::builds::Build;
 use compose::images::Resolved;
 use compose::label;
-use image_build::{Builder, NoRoom, Package, Packer, Saved, architecture};
+use image_build::{Builder, NoRoom, Package, Packer, Recipe, Saved, architecture};
 use inventory::Inventory;
 use objects::ValueExt;
 use objects::compose::FILES_DIRECTORY;
@@ -57,6 +57,14 @@ fn flags(args: &Args) -> Result<Vec<String>> {
     Ok(flags)
 }
 
+fn build_all(builder: Builder, recipe: &Recipe, repository: &Repository, platforms: &[String]) -> Result<Vec<Saved>> {
+    let build = |platform: &String| {
+        eprintln!("Building {} for {platform} with {}", repository.name, builder.program());
+        builder.build(recipe, &format!("localhost/balsa/{repository}:{}", architecture(platform)), platform)
+    };
+    platforms.iter().map(build).collect()
+}
+
 impl<'a> Images<'a> {
     pub(crate) fn new(project: &'a Project, args: &Args, cluster: &Inventory) -> Images<'a> {
         let platforms = if args.platform.is_empty() { platforms_of_nodes(cluster) } else { args.platform.clone() };
@@ -97,21 +105,30 @@ impl<'a> Images<'a> {
         }
         self.project.cluster.registry.require_registry().await?;
         let (builder, flags) = (args.builder.map_or_else(Builder::detect, Ok)?, flags(args)?);
+        // Services with the same `build` keep their own repositories, so that renaming one does not restart the others.
+        let mut done: Vec<(Recipe, Vec<String>, Vec<Saved>)> = Vec::new();
         for Build { service, mut recipe, platforms, warnings, users } in builds {
             recipe.flags.extend(flags.iter().cloned());
+            recipe.is_quiet = !args.rollout.verbose;
             let platforms =
                 if platforms.is_empty() || !args.platform.is_empty() { self.platforms() } else { platforms };
-            let (tag, mut saved) = (self.tag(label(&service)), Vec::new());
-            for platform in &platforms {
-                eprintln!("Building {} for {platform} with {}", tag.repository.name, builder.program());
-                let local_name = format!("localhost/balsa/{}:{}", tag.repository, architecture(platform));
-                saved.push(
-                    builder.build(&recipe, &local_name, platform).with_context(|| format!("cannot build {service}"))?,
-                );
-            }
+            let tag = self.tag(label(&service));
+            let position = done.iter().position(|(other, others, _)| *other == recipe && *others == platforms);
+            let saved = match position.and_then(|position| done.get(position)) {
+                Some((.., saved)) => saved,
+                None => {
+                    let saved = build_all(builder, &recipe, &tag.repository, &platforms);
+                    &done
+                        .push_mut((
+                            recipe,
+                            platforms.clone(),
+                            saved.with_context(|| format!("cannot build {service}"))?,
+                        ))
+                        .2
+                }
+            };
             warnings.iter().for_each(|warning| warn(&format!("{service}: {warning}")));
-            let name =
-                self.pack(tag, &saved).await.with_context(|| format!("cannot prepare the image of {service}"))?;
+            let name = self.pack(tag, saved).await.with_context(|| format!("cannot prepare the image of {service}"))?;
             let settings = saved.first().map(Saved::settings).unwrap_or_default();
             let image = Resolved { name, settings, platforms, ..Resolved::default() };
             self.built.extend(users.into_iter().map(|user| (user, image.clone())));

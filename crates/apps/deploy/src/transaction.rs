@@ -241,6 +241,7 @@ impl<'a> Transaction<'a> {
             .run(remains)
             .await
             .with_context(|| format!("release {number} runs, but parts of the previous one are left; deploy again"))?;
+        change.plan.summary(&change.wanted).iter().for_each(|line| eprintln!("{line}"));
         eprintln!("Release {number} is complete.");
         if let (Some((_, earlier)), true) = (&to, change.action != Action::Down) {
             let mut replaced = earlier.built_in_images();
@@ -277,7 +278,8 @@ impl<'a> Transaction<'a> {
     /// A signal stops it at once, and leaves a state that the next release completes.
     pub(crate) async fn commit(&mut self, lock: &Lock<'_>, change: &PlannedRelease) -> Result<()> {
         let hide = self.hider(&change.wanted.contents);
-        let executor = Executor::new(self.project, lock, self.rollout.timeout, &hide);
+        let mut executor = Executor::new(self.project, lock, self.rollout.timeout, &hide);
+        executor.is_verbose = self.rollout.verbose;
         let work = async {
             let result = self.perform(&executor, change).await;
             if !change.plan.is_empty() && !result.as_ref().is_err_and(|error| error.is::<Lost>()) {

@@ -117,7 +117,12 @@ impl World for OnCluster {
         let watched =
             Vec::from_iter(run.watched.iter().map(|entrance| (entrance, self.address(project, entrance).unwrap())));
         let (path, mut command) = (self.dir.path().join("output"), Command::new(binary()));
-        command.arg("deploy").arg(self.dir.path().join(project)).args(&run.flags).arg("--dir").arg(&self.cluster.dir);
+        command
+            .arg("deploy")
+            .arg(self.dir.path().join(project))
+            .args(&run.flags)
+            .args(["--verbose", "--dir"])
+            .arg(&self.cluster.dir);
         command
             .args(["--timeout", if run.is_broken { "12" } else { "60" }])
             .envs(testkit::builder_environment(self.dir.path()).unwrap());

@@ -87,7 +87,7 @@ async fn replace_pods(executor: &Executor<'_>, workload: &Value, pods: Vec<&Valu
 
 pub(super) async fn restart(args: &Restart) -> Result<()> {
     let project = args.scope.project().await?;
-    let rollout = Rollout { timeout: args.timeout, no_rollback: true, no_check: true };
+    let rollout = Rollout::plain(args.timeout);
     transaction::locked(&project, rollout, async |transaction, lock| {
         let live = transaction.live();
         let contents = transaction.history.intended().map(|release| release.contents.clone()).unwrap_or_default();

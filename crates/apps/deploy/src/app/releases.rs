@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// For the commands that wait for no service.
-const PLAIN: Rollout = Rollout { timeout: Duration::from_secs(180), no_rollback: true, no_check: true };
+const PLAIN: Rollout = Rollout::plain(Duration::from_secs(180));
 
 #[derive(clap::Args)]
 pub struct HistoryArgs {

@@ -346,6 +346,29 @@ impl Plan {
         self.writes().next().is_none() && self.deletions().next().is_none()
     }
 
+    /// A line for each service that the plan's waits do not report.
+    pub(crate) fn summary(&self, wanted: &DesiredState) -> Vec<String> {
+        let changed =
+            self.steps.iter().flat_map(|step| if let Step::Wait(awaited, _) = step { awaited.as_slice() } else { &[] });
+        let changed = changed.filter(|awaited| awaited.is_changed).map(|awaited| &awaited.object);
+        let changed = BTreeSet::from_iter(changed.filter(|object| is_workload(object)).map(name));
+        let kept = wanted
+            .contents
+            .workloads()
+            .map(name)
+            .filter(|name| !changed.contains(name) && !wanted.untouched.contains(*name));
+        let mut lines = Vec::from_iter(kept.map(|name| format!("{name} is unchanged")));
+        for old in self.deletions().filter(|old| is_workload(old) && wanted.contents.workload(name(old)).is_none()) {
+            let is_left =
+                |claim: &&str| wanted.contents.workloads().all(|other| !object::claims(other).contains(claim));
+            lines.push(match Vec::from_iter(object::claims(old).into_iter().filter(is_left)).join(", ").as_str() {
+                "" => format!("{} was removed", name(old)),
+                claims => format!("{} was removed; its data stays in {claims}", name(old)),
+            });
+        }
+        lines
+    }
+
     /// For `--dry-run`.
     pub(crate) fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();

@@ -312,3 +312,15 @@ fn what_belongs_to_a_service_follows_its_rename_or_the_deploy_is_rejected() {
     check(world, &[&renamed[0], &renamed[1]], "", "ok No changes.");
     check(world, &[&renamed[0], &DB.replacen("db", "other", 1)], "--remove-orphans", "ok");
 }
+
+#[test]
+fn each_service_has_one_line() {
+    let world = &mut world();
+    check(world, &[WEB, DB, MIGRATE], "", "ok");
+    let output = deploy(world, &[&WEB.replace("[a]", "[b]"), "migrate: {build: web, command: [migrate]}"], "");
+    assert!(
+        output.contains("migrate is unchanged\ndb was removed; its data stays in db-data")
+            && !output.contains("web is"),
+        "{output}"
+    );
+}

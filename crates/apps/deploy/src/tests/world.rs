@@ -219,8 +219,11 @@ impl World {
         let (project, before) = (command.project, self.cluster.inventory());
         let (live, history) = (LiveState { project, namespace: project, cluster: &before }, self.history(project));
         let change = self.prepare(command, live, &history)?;
-        command.outcome.output =
-            if change.plan.is_empty() { "No changes.".into() } else { change.plan.lines().join("\n") };
+        command.outcome.output = if change.plan.is_empty() {
+            "No changes.".into()
+        } else {
+            [change.plan.lines(), change.plan.summary(&change.wanted)].concat().join("\n")
+        };
         if command.has("--dry-run") {
             return Ok(());
         }
