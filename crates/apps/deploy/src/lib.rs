@@ -14,6 +14,7 @@ mod diff;
 mod guards;
 mod hosts;
 mod images;
+mod index;
 mod isolation;
 mod kind;
 mod lock;

@@ -5,6 +5,7 @@ use crate::kind::{self, Kind};
 use crate::object;
 use crate::object::{LiveState, PROJECT, REMOVED_KINDS};
 use crate::ports::Pool;
+use crate::release::History;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
 use cli_support::rest::{self, JSON, Rest};
@@ -77,17 +78,19 @@ impl Cluster {
     /// Those that have a workload, a claim or a release there. `None` if the user may not look.
     pub(crate) async fn projects(&self, namespace: &str) -> Result<Option<BTreeSet<String>>> {
         ensure!(oci::is_component(namespace), "--namespace: {namespace:?} is not a valid name");
-        if self.status(&format!("{}?limit=1", resource("Secret").path(namespace, ""))).await? == StatusCode::FORBIDDEN {
+        if !self.may_list(Kind::Deployment, namespace).await? {
             return Ok(None);
         }
-        let kinds = kind::names(&[&object::WORKLOADS[..], &[Kind::Claim, Kind::Secret]].concat());
+        let records = if self.may_list(Kind::Secret, namespace).await? { Kind::Secret } else { Kind::ConfigMap };
+        let kinds = kind::names(&[&object::WORKLOADS[..], &[Kind::Claim, records]].concat());
         let mut objects = Inventory::default();
         objects.load(&self.rest, &kinds, namespace).await?;
         Ok(Some(objects.of_kinds(&kinds).filter_map(|object| object.annotation(PROJECT)).map(String::from).collect()))
     }
 
-    async fn status(&self, path: &str) -> Result<StatusCode> {
-        Ok(self.rest.send(Method::GET, path, JSON, Default::default()).await?.status())
+    pub(crate) async fn may_list(&self, kind: Kind, namespace: &str) -> Result<bool> {
+        let path = format!("{}?limit=1", kind.resource().path(namespace, ""));
+        Ok(self.rest.send(Method::GET, &path, JSON, Default::default()).await?.status() != StatusCode::FORBIDDEN)
     }
 
     pub(crate) async fn has_project(&self, namespace: &str, name: &str) -> Result<bool> {
@@ -151,6 +154,16 @@ impl Project {
         let mut objects = Inventory::default();
         objects.load(&self.cluster.rest, &kind::names(kinds), &self.namespace).await?;
         Ok(objects)
+    }
+
+    /// Also reads the history. A user who may not read Secrets gets the releases without their contents.
+    pub(crate) async fn read_with_history(&self, kinds: &[Kind]) -> Result<(Inventory, History)> {
+        let sees_secrets = self.cluster.may_list(Kind::Secret, &self.namespace).await?;
+        let objects =
+            self.read(&[kinds, &[if sees_secrets { Kind::Secret } else { Kind::ConfigMap }]].concat()).await?;
+        let live = self.live(&objects);
+        let history = if sees_secrets { History::of(live)? } else { crate::index::read(live)? };
+        Ok((objects, history))
     }
 
     /// The role `edit` in the namespace is enough. What it cannot read stays unknown.

@@ -24,10 +24,11 @@ const KEY: &str = "release";
 /// A Secret holds 1 MiB, which can unpack to a thousand times that.
 const JSON_BYTES_MAX: u64 = 64 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum ReleaseState {
     /// Its command is running, or was killed.
+    #[default]
     Pending,
     Interrupted,
     /// Its objects are still in the cluster.
@@ -36,9 +37,10 @@ pub(crate) enum ReleaseState {
     Succeeded,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Action {
+    #[default]
     Deploy,
     Rollback(u32),
     Variables,
@@ -70,7 +72,7 @@ pub(crate) struct ReleaseSpec {
     pub(crate) lasting_jobs: BTreeSet<String>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Release {
     pub(crate) number: u32,
@@ -221,8 +223,7 @@ mod tests {
     use super::*;
 
     fn release(number: u32, state: ReleaseState) -> Release {
-        let (time, user, contents) = (String::new(), String::new(), ReleaseSpec::default());
-        Release { number, action: Action::Deploy, state, time, user, origin: None, contents }
+        Release { number, state, ..Release::default() }
     }
 
     #[test]

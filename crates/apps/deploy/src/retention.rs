@@ -115,6 +115,9 @@ pub(crate) async fn drop_releases(
         .filter_map(|number| project.live(&cluster).get(Kind::Secret, &release::secret_name(&project.name, *number)));
     remove_all(executor, records.collect()).await?;
     history.0.retain(|release| !numbers.contains(&release.number));
+    if !numbers.is_empty() {
+        crate::index::write(project, history).await;
+    }
     if drops_revisions {
         remove_all(executor, old_revisions(history, project.live(&cluster))).await?;
         cluster = read(executor).await?;
@@ -177,10 +180,8 @@ mod tests {
     #[test]
     fn failures_do_not_push_the_working_releases_out() {
         let dropped = |states: &[ReleaseState], keep| {
-            let release = |(number, state): (u32, &ReleaseState)| {
-                let (time, user, contents) = (String::new(), String::new(), ReleaseSpec::default());
-                Release { number, action: Action::Deploy, state: *state, time, user, origin: None, contents }
-            };
+            let release =
+                |(number, state): (u32, &ReleaseState)| Release { number, state: *state, ..Release::default() };
             Vec::from_iter(surplus(&History((1..).zip(states).map(release).collect()), keep))
         };
         assert_eq!(dropped(&[&[Succeeded; 2][..], &[RolledBack; 11]].concat(), 10), [3]);

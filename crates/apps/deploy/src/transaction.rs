@@ -13,7 +13,7 @@ use crate::project::{Project, Snapshot};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::render::DesiredState;
 use crate::rollback::{Failure, Rollback};
-use crate::{ports, quota, retention, traces, urls, warn};
+use crate::{index, ports, quota, retention, traces, urls, warn};
 use anyhow::{Context, Result, anyhow, ensure};
 use cli_support::eprintln;
 use cli_support::text::printable;
@@ -123,6 +123,7 @@ impl<'a> Transaction<'a> {
         self.history.0.retain(|other| other.number != release.number);
         self.history.0.push(release);
         self.history.0.sort_by_key(|release| release.number);
+        index::write(self.project, &self.history).await;
         Ok(())
     }
 

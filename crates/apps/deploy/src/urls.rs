@@ -16,7 +16,9 @@ use std::time::Instant;
 /// The URLs of one Service or Ingress.
 pub(crate) fn of(entrance: &Value, live: LiveState) -> Vec<String> {
     if kind(entrance) == Kind::Ingress {
-        let is_secure = hosts::secret(name(entrance), live.namespace, live.cluster).is_some();
+        // A reader cannot see the certificate.
+        let is_secure = hosts::secret(name(entrance), live.namespace, live.cluster).is_some()
+            || entrance.annotation(hosts::REDIRECT).is_some();
         return vec![format!("{}://{}", if is_secure { "https" } else { "http" }, name(entrance))];
     }
     let Some(address) = addresses(entrance).first().copied() else { return Vec::new() };

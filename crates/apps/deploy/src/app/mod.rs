@@ -9,7 +9,6 @@ mod run;
 mod tasks;
 mod volumes;
 
-use crate::kind::Kind;
 use crate::object::{self, LiveState};
 use crate::origin::Origin;
 use crate::project::{self, Cluster, Project};
@@ -99,7 +98,7 @@ impl Scope {
                 .context("this directory has no Compose file and no Dockerfile; pass --namespace")?,
         };
         let names = cluster.projects(&namespace).await?.with_context(|| {
-            format!("you may not read the Secrets of the namespace {namespace}; ask for the role `edit` there")
+            format!("you may not read the namespace {namespace}; ask for the role `view` or `edit` there")
         })?;
         let local = located
             .as_ref()
@@ -126,7 +125,7 @@ impl Scope {
     async fn project(&self) -> Result<Project> {
         let (project, origin) = self.find().await?;
         if let Some(origin) = origin {
-            let history = crate::release::History::of(project.live(&project.read(&[Kind::Secret]).await?))?;
+            let (_, history) = project.read_with_history(&[]).await?;
             if let Some((crate::origin::Relation::Different, other)) = history.relation(&origin) {
                 bail!(
                     "the project {} was deployed from {other}, and this is {origin}; pass -n {} if you mean that project",

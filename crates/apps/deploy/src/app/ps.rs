@@ -5,7 +5,6 @@ use super::tasks::{self, Outcome, Runs};
 use crate::kind::Kind;
 use crate::object::{self, LiveState, REMOVED_KINDS, has_condition, is_entrance, name};
 use crate::progress::{self, Progress};
-use crate::release::History;
 use crate::{hosts, urls};
 use anyhow::Result;
 use cli_support::output::{Format, print_table};
@@ -104,8 +103,9 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&[&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event, Kind::Secret]].concat()).await?;
-    let (live, history) = (project.live(&cluster), History::of(project.live(&cluster))?);
+    let (cluster, history) =
+        project.read_with_history(&[&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event]].concat()).await?;
+    let live = project.live(&cluster);
     let mut rows = Vec::from_iter(live.own(&object::WORKLOADS).map(|workload| row(workload, live)));
     rows.sort_by_key(|row| row.service);
     for row in &mut rows {

@@ -99,8 +99,7 @@ fn state(release: &Release, history: &History) -> &'static str {
 
 pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
     let project = args.scope.project().await?;
-    let cluster = project.read(&[Kind::Secret]).await?;
-    let history = History::of(project.live(&cluster))?;
+    let (cluster, history) = project.read_with_history(&[]).await?;
     let lost = BTreeMap::from_iter(retention::unrestorable(&project, &history, project.live(&cluster)).await?);
     let commit = |release: &Release| release.origin.as_ref().map(Origin::commit).unwrap_or_default();
     if args.output == Format::Json {
@@ -130,7 +129,9 @@ pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
     for (number, why) in lost {
         eprintln!("Release {number} cannot be restored, because {}; `balsa app prune` drops it.", printable(&why));
     }
-    if history.0.is_empty() {
+    if history.0.is_empty() && !cluster.knows("Secret", &project.namespace) {
+        eprintln!("Only a user who may read Secrets sees the releases until the next one is made.");
+    } else if history.0.is_empty() {
         eprintln!("The project has no recorded release. The next deploy records what runs now as the first.");
     }
     Ok(())

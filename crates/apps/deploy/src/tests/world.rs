@@ -156,8 +156,8 @@ impl World {
     }
 
     fn save(&mut self, project: &str, number: u32, action: Action, state: ReleaseState, contents: &ReleaseSpec) {
-        let (origin, contents) = (Some(self.origin.clone()), contents.clone());
-        let release = Release { number, action, state, time: String::new(), user: String::new(), origin, contents };
+        let origin = Some(self.origin.clone());
+        let release = Release { number, action, state, origin, contents: contents.clone(), ..Release::default() };
         self.cluster.put(release.secret(project, project).unwrap());
     }
 
