@@ -11,6 +11,8 @@ pub(crate) const SHARED: &str = "x-balsa-shared";
 pub(crate) const SCHEDULE: &str = "x-balsa-schedule";
 /// The earlier name of a service.
 pub(crate) const RENAMED_FROM: &str = "x-balsa-renamed-from";
+/// At the top level of the first file.
+pub(crate) const ENVIRONMENTS: &str = "x-balsa-environments";
 
 const PREFIX: &str = "x-balsa";
 /// A key that differs from one of ours by this many letters is a misspelling.
@@ -21,6 +23,7 @@ const FREE_FORM: [&str; 7] = ["environment", "labels", "annotations", "args", "d
 /// Each key, with a place where it applies. `*` stands for a name or an index.
 const KEYS: &[(&str, &[&str])] = &[
     (BACKUP, &["volumes", "*"]),
+    (ENVIRONMENTS, &[]),
     (RENAMED_FROM, &["services", "*"]),
     (SCHEDULE, &["services", "*"]),
     (SHARED, &["volumes", "*"]),

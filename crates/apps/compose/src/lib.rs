@@ -7,6 +7,7 @@ mod claims;
 pub mod colocation;
 mod container;
 mod dockerfile;
+pub mod environments;
 mod extensions;
 mod fields;
 mod files;

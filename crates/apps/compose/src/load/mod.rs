@@ -8,6 +8,7 @@ mod long_syntax;
 mod merge;
 pub(super) mod variables;
 
+use super::extensions;
 use super::fields::{Fields, label};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::manifests::decode;
@@ -35,6 +36,10 @@ pub struct Source {
     pub files: Vec<PathBuf>,
     /// In place of `.env`.
     pub env_files: Vec<PathBuf>,
+    /// `.env` is not read, even without `env_files`.
+    pub skips_default_env_file: bool,
+    /// In place of the name in the files.
+    pub name: Option<String>,
     pub environment: Variables,
     /// These variables take precedence over all others.
     pub overrides: BTreeMap<String, String>,
@@ -145,8 +150,8 @@ impl Located {
         let mut files = source.files.iter().map(absolute).collect::<Result<Vec<_>>>()?;
         let path = files.first().cloned().map_or_else(|| absolute(&source.path), Ok)?;
         let start = if path.is_dir() { &path } else { path.parent().unwrap_or(&path) };
-        let default_file =
-            |directory: &Path| if source.env_files.is_empty() { first_of(directory, &[".env"]) } else { Vec::new() };
+        let reads_default = source.env_files.is_empty() && !source.skips_default_env_file;
+        let default_file = |directory: &Path| if reads_default { first_of(directory, &[".env"]) } else { Vec::new() };
         let mut variables = source.environment.clone();
         variables.values.extend(source.overrides.clone());
         add_env_files(&mut variables, &source.env_files)?;
@@ -162,7 +167,7 @@ impl Located {
         }
         let directory = long_syntax::cleaned(files.first().and_then(|file| file.parent()).unwrap_or(start));
         add_env_files(&mut variables, &default_file(&directory))?;
-        let written = project_name(&files, &directory, &variables)?;
+        let written = source.name.clone().map_or_else(|| project_name(&files, &directory, &variables), Ok)?;
         let name = written
             .to_lowercase()
             .replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter), "");
@@ -178,6 +183,14 @@ impl Located {
         let written = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (name, namespace, variables) = (label(&written), namespace_of(&written), Variables::of_process());
         Ok(Located { name, namespace, directory, files: Vec::new(), dockerfile, variables })
+    }
+
+    /// The first file, and one of its keys as it is written. That must be a mapping.
+    pub(crate) fn top_level(&self, key: &str) -> Result<Option<(PathBuf, Value)>> {
+        let Some(file) = self.files.first() else { return Ok(None) };
+        let Some(value) = Document::read(file)?.value.get(key).cloned() else { return Ok(None) };
+        ensure!(value.is_object(), "{key}: must be a mapping");
+        Ok(Some((file.clone(), value)))
     }
 
     pub fn is_dockerfile(&self) -> bool {
@@ -199,9 +212,18 @@ impl Located {
             let build = json!({"context": ".", "dockerfile": dockerfile.to_string_lossy()});
             json!({"services": {&name: {"build": build, "restart": "always"}}})
         } else {
+            for file in files.iter().skip(1) {
+                let has_own = Document::read(file)?.value.get(extensions::ENVIRONMENTS).is_some();
+                ensure!(
+                    !has_own,
+                    "{}: {} belongs in the project's first file",
+                    file.display(),
+                    extensions::ENVIRONMENTS
+                );
+            }
             loader.merged(&files, &directory, &mut variables, 0)?
         };
-        super::extensions::check(&document)?;
+        extensions::check(&document)?;
         let mut seen = BTreeSet::new();
         loader.read.retain(|file| seen.insert(file.clone()));
         let model = Model {
@@ -267,6 +289,8 @@ impl Loader {
         ensure!(self.read.len() < READS_MAX, "include and extends read more than {READS_MAX} files");
         self.read.push(file.into());
         let mut document = Document::read(file)?;
+        // Only the chosen environment is interpolated. An included project keeps its own.
+        document.value.remove_at(extensions::ENVIRONMENTS);
         let base = Base { project: &self.project, directory };
         let expanded = variables.expand_all(&mut document.value, "");
         expanded

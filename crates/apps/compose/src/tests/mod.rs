@@ -1,6 +1,7 @@
 //! Translations of small projects. The crate `import` tests each key, together with its report.
 
 mod deploying;
+mod environments;
 mod generated;
 
 use super::*;
