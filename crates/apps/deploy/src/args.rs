@@ -16,6 +16,9 @@ pub struct Args {
     /// Compose file to read in place of the default ones. Can be repeated, and later files override earlier ones.
     #[arg(short, long = "file", value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
+    /// Environment to deploy, of those in the project's file. A preview is written as TEMPLATE/NAME.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["namespace", "env_file"])]
+    pub(crate) environment: Option<String>,
     /// Also serve the project at this DNS name, with a certificate if the cluster has a CA. Can be repeated. A host stays
     /// with its service in later runs.
     #[arg(long, value_name = "NAME[=SERVICE[:PORT]]")]
@@ -107,12 +110,15 @@ pub(crate) struct Rollout {
     /// Also print each object that changes, and the output of the builder.
     #[arg(long)]
     pub(crate) verbose: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 impl Rollout {
     /// For the commands that neither check nor roll back.
     pub(crate) const fn plain(timeout: Duration) -> Rollout {
-        Rollout { timeout, no_rollback: true, no_check: true, verbose: false }
+        Rollout { timeout, no_rollback: true, no_check: true, verbose: false, yes: false }
     }
 }
 

@@ -48,7 +48,8 @@ pub(crate) struct Remembered {
 pub(crate) struct Changes {
     pub(crate) added: Vec<Host>,
     pub(crate) removed: Vec<Host>,
-    pub(crate) removes_all: bool,
+    /// Only the added ones stay.
+    pub(crate) removes_others: bool,
 }
 
 /// The workloads behind an Ingress, in the order of their paths.
@@ -87,8 +88,8 @@ pub(crate) fn remembered(live: LiveState, history: &History) -> Vec<Remembered> 
 /// A host stays until it is removed, and moves only if the flag names a service.
 pub(crate) fn select(known: &[Remembered], changes: &Changes) -> Result<Vec<Host>> {
     let mut all = BTreeMap::new();
-    let kept = if changes.removes_all { &[] } else { known };
-    for one in kept {
+    let is_kept = |one: &&Remembered| !changes.removes_others || changes.added.iter().any(|host| host.name == one.name);
+    for one in known.iter().filter(is_kept) {
         let mut host: Host =
             one.written.parse().with_context(|| format!("the annotation {HOST} of the Ingress {}", one.name))?;
         host.remembered = Some(one.workload.clone()).filter(|workload| !workload.is_empty());
@@ -206,7 +207,7 @@ mod tests {
             let [added, removed] =
                 [added, removed].map(|text| text.split_whitespace().map(|one| one.parse().unwrap()).collect());
             let hosts =
-                select(&[known("a.test=web:9", "web")], &Changes { added, removed, removes_all: false }).unwrap();
+                select(&[known("a.test=web:9", "web")], &Changes { added, removed, removes_others: false }).unwrap();
             Vec::from_iter(hosts.into_iter().map(|host| host.written)).join(" ")
         };
         assert_eq!(after("www.a.test a.test", ""), "a.test=web:9 www.a.test");

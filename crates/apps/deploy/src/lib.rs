@@ -11,6 +11,7 @@ mod baseline;
 mod check;
 mod command;
 mod diff;
+mod environment;
 mod guards;
 mod hosts;
 mod images;
@@ -30,8 +31,10 @@ mod quota;
 mod release;
 mod renames;
 mod render;
+mod request;
 mod retention;
 mod rollback;
+mod setup;
 mod stock;
 #[cfg(test)]
 mod tests;

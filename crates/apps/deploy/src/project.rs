@@ -7,7 +7,6 @@ use crate::object::{LiveState, PROJECT, REMOVED_KINDS};
 use crate::ports::Pool;
 use crate::release::History;
 use anyhow::{Context, Result, bail, ensure};
-use cli_support::connection::Where;
 use cli_support::rest::{self, JSON, Rest};
 use client::Client;
 use compose::{Located, Source};
@@ -59,10 +58,10 @@ pub(crate) fn locate(source: &Source) -> Result<Option<Located>> {
 }
 
 impl Cluster {
-    pub(crate) async fn connect(at: &Where) -> Result<Cluster> {
-        let access = at.access()?;
-        let (rest, registry) = (Rest::of(&access, REQUEST_MAX)?, Remote::new(&access)?);
-        Ok(Cluster { address: target::connect(&rest, &access).await?, rest, registry })
+    pub(crate) async fn connect(access: &client::Access) -> Result<Cluster> {
+        let rest = Rest::of(access, REQUEST_MAX)?;
+        let address = target::connect(&rest, access).await?;
+        Ok(Cluster { address, registry: Remote::new(&rest.access())?, rest })
     }
 
     pub(crate) fn grpc(&self) -> Client {

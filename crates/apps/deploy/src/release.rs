@@ -4,6 +4,7 @@ use crate::hosts::Remembered;
 use crate::kind::Kind;
 use crate::object::{self, LiveState, PROJECT};
 use crate::origin::{Origin, Relation};
+use crate::setup::Setup;
 use crate::variables::Variables;
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -82,6 +83,8 @@ pub(crate) struct Release {
     pub(crate) user: String,
     /// Of the files. `None` for a project from before releases.
     pub(crate) origin: Option<Origin>,
+    #[serde(default)]
+    pub(crate) setup: Setup,
     pub(crate) contents: ReleaseSpec,
 }
 

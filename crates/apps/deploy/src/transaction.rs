@@ -13,6 +13,7 @@ use crate::project::{Project, Snapshot};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::render::DesiredState;
 use crate::rollback::{Failure, Rollback};
+use crate::setup::Setup;
 use crate::{index, ports, quota, retention, traces, urls, warn};
 use anyhow::{Context, Result, anyhow, ensure};
 use cli_support::eprintln;
@@ -24,6 +25,7 @@ use std::collections::BTreeSet;
 pub(crate) struct PlannedRelease {
     pub(crate) action: Action,
     pub(crate) origin: Option<Origin>,
+    pub(crate) setup: Setup,
     pub(crate) wanted: DesiredState,
     pub(crate) plan: Plan,
     /// The images that this run pushes.
@@ -77,7 +79,16 @@ impl<'a> Transaction<'a> {
 
     fn next_release(&self, action: Action, origin: Option<Origin>, contents: ReleaseSpec) -> Release {
         let (number, time, user) = (self.history.next_number(), cli_support::now().rfc3339(), self.user.clone());
-        Release { number, action, state: ReleaseState::Pending, time, user, origin, contents }
+        Release {
+            number,
+            action,
+            state: ReleaseState::Pending,
+            time,
+            user,
+            origin,
+            setup: Setup::of(&self.history),
+            contents,
+        }
     }
 
     /// `obstacles` are the caller's own, and `findings` those of earlier checks.
@@ -201,6 +212,7 @@ impl<'a> Transaction<'a> {
         self.history.intended().is_none_or(|last| {
             last.state != ReleaseState::Succeeded
                 || last.origin.is_none()
+                || last.setup.differs_from(&change.setup)
                 || last.contents.variables != wanted.variables
                 || last.contents.health_paths != wanted.health_paths
         })
@@ -228,6 +240,7 @@ impl<'a> Transaction<'a> {
             None => None,
         };
         let mut release = self.next_release(change.action, change.origin.clone(), change.wanted.contents.clone());
+        release.setup = change.setup.clone();
         self.save(executor.lock, release.clone()).await.context("nothing was changed")?;
         if let Err(error) = executor.run(decisive).await {
             ensure!(!error.is::<Lost>(), Lost);

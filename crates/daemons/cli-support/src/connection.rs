@@ -32,6 +32,26 @@ impl Where {
         kubeconfig::read(&self.path()?).inspect(crate::starting::wait)
     }
 
+    /// Of the kubeconfigs that could be meant, the one with a server at `cluster`, which is `HOST` or `HOST:PORT`.
+    pub fn access_to(&self, cluster: &str) -> Result<Access> {
+        let mut paths = vec![self.path()?];
+        if self.kubeconfig.is_none() && self.dir.is_none() {
+            paths.extend(std::env::split_paths(&std::env::var_os("KUBECONFIG").unwrap_or_default()));
+        }
+        let is_it = |server: &client::Server| {
+            server.address == cluster || server.address.rsplit_once(':').is_some_and(|(host, _)| host == cluster)
+        };
+        let has_it = |path: &&PathBuf| {
+            client::Kubeconfig::read(path, None).is_ok_and(|config| config.access.servers.iter().any(is_it))
+        };
+        let Some(path) = paths.iter().find(has_it) else {
+            bail!(
+                "the kubeconfig has no server at {cluster}; pass that cluster's with --kubeconfig, or add it to $KUBECONFIG"
+            );
+        };
+        kubeconfig::read(path).inspect(crate::starting::wait)
+    }
+
     /// The kubeconfig that is meant.
     pub fn path(&self) -> Result<PathBuf> {
         // What is named wins, and must be there: another cluster is never meant.

@@ -39,6 +39,9 @@ pub struct Restart {
     /// Replace a pod although it has data that is in no volume of the project.
     #[arg(long)]
     erase_data: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
     /// How long to wait for a service, in seconds or as a duration such as 5m.
     #[arg(long, default_value = "180", value_parser = cli_support::text::duration)]
     timeout: Duration,
@@ -108,6 +111,9 @@ pub(super) async fn restart(args: &Restart) -> Result<()> {
         let lost = workloads.iter().find_map(|one| guards::lost_data(name(one), &contents, live));
         if let (Some(why), false) = (lost.or(guards::uninspected(&transaction.history, live)), args.erase_data) {
             bail!("{why}");
+        }
+        if args.erase_data {
+            crate::environment::confirm(&crate::setup::Setup::of(&transaction.history), "may erase data", args.yes)?;
         }
         let hide = transaction.hider(&contents);
         let executor = Executor::new(&project, lock, args.timeout, &hide);

@@ -9,8 +9,9 @@ use crate::object;
 use crate::object::{LiveState, name};
 use crate::release::{Action, History, ReleaseState};
 use crate::render::DesiredState;
-use crate::transaction;
+use crate::setup::Setup;
 use crate::variables::{Assignment, Name};
+use crate::{environment, transaction};
 use anyhow::{Context, Result, ensure};
 use cli_support::output::print_table;
 use cli_support::text::printable;
@@ -106,7 +107,19 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
         }
         let retried = unfinished.map(|release| release.contents.clone());
         let mut contents = retried.or(running).context("the project has no release; run `balsa deploy --env`")?;
+        let setup = Setup::of(history);
+        if !unset.is_empty() || settings.erase_data {
+            environment::confirm(
+                &setup,
+                if unset.is_empty() { "may erase data" } else { "removes variables" },
+                settings.rollout.yes,
+            )?;
+        }
         for variable in set.iter().map(|one| &one.name).chain(unset) {
+            ensure!(
+                !setup.variables.contains(&variable.to_string()),
+                "the environment sets {variable}; change it in the project's file"
+            );
             if let Some((workload, _)) =
                 added_by_hand(live).find(|(workload, own)| *own == variable.name && variable.reaches(workload))
             {

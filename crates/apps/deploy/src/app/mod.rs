@@ -9,11 +9,15 @@ mod run;
 mod tasks;
 mod volumes;
 
+use crate::environment;
 use crate::object::{self, LiveState};
 use crate::origin::Origin;
-use crate::project::{self, Cluster, Project};
+use crate::project::{self, Project};
+use crate::setup::Setup;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
+use compose::environments::Environment;
+use compose::{Located, Source};
 use objects::Value;
 use std::path::PathBuf;
 
@@ -65,6 +69,9 @@ struct Scope {
     /// Namespace of the project. Defaults to that of the project in the current directory.
     #[arg(short, long, global = true)]
     namespace: Option<String>,
+    /// Environment, of those in the project's file. A preview is written as TEMPLATE/NAME.
+    #[arg(long, value_name = "NAME", global = true, conflicts_with_all = ["namespace", "project"])]
+    environment: Option<String>,
     /// Name of the project, if its namespace has several.
     #[arg(short, long, global = true)]
     project: Option<String>,
@@ -75,20 +82,43 @@ struct Scope {
     at: Where,
 }
 
+/// A project that a command has found.
+struct Found {
+    project: Project,
+    /// Of the files, if only their directory has selected the project.
+    origin: Option<Origin>,
+    environment: Option<Environment>,
+}
+
 impl Scope {
-    /// Also returns the origin of the files, if only their directory has selected the project.
-    async fn find(&self) -> Result<(Project, Option<Origin>)> {
-        let path = self.source.clone().unwrap_or(".".into());
-        let located = project::locate(&compose::Source {
-            path,
+    fn source(&self) -> Source {
+        Source {
+            path: self.source.clone().unwrap_or(".".into()),
             environment: compose::Variables::of_process(),
-            ..Default::default()
-        });
+            ..Source::default()
+        }
+    }
+
+    fn environment(&self, located: Option<&Located>) -> Result<Option<Environment>> {
+        match located {
+            _ if self.namespace.is_some() => Ok(None),
+            Some(located) => environment::select(located, self.environment.as_deref()),
+            None if self.environment.is_some() => {
+                bail!("--environment needs the project's file; pass --source, or use --namespace")
+            }
+            None => Ok(None),
+        }
+    }
+
+    async fn find(&self) -> Result<Found> {
+        let located = project::locate(&self.source());
         // With a namespace, the current directory can be anything.
         let located =
             if self.namespace.is_some() && self.source.is_none() { located.unwrap_or(None) } else { located? };
-        let cluster = Cluster::connect(&self.at).await?;
-        let namespace = match (&self.namespace, &located) {
+        let environment = self.environment(located.as_ref())?;
+        let cluster =
+            environment::connect(&self.at, environment.as_ref().and_then(|own| own.cluster.as_deref())).await?;
+        let namespace = match (self.namespace.as_ref().or(environment.as_ref().map(|own| &own.namespace)), &located) {
             (Some(namespace), _) => namespace.clone(),
             (None, Some(located)) => cluster.namespace_of(located, None).await?,
             (None, None) => cluster
@@ -118,24 +148,31 @@ impl Scope {
         );
         let is_implied = self.namespace.is_none() && self.project.is_none();
         let origin = if is_implied { located.map(|located| Origin::of(&located.directory)) } else { None };
-        Ok((Project { name, namespace, cluster }, origin))
+        let project = Project { name, namespace, cluster };
+        if let Some(origin) = &origin {
+            require_same(&project, origin, self.environment.as_deref()).await?;
+        }
+        Ok(Found { project, origin, environment })
     }
 
-    /// A directory of the same name must not lead to another project.
     async fn project(&self) -> Result<Project> {
-        let (project, origin) = self.find().await?;
-        if let Some(origin) = origin {
-            let (_, history) = project.read_with_history(&[]).await?;
-            if let Some((crate::origin::Relation::Different, other)) = history.relation(&origin) {
-                bail!(
-                    "the project {} was deployed from {other}, and this is {origin}; pass -n {} if you mean that project",
-                    project.name,
-                    project.namespace
-                );
-            }
-        }
-        Ok(project)
+        Ok(self.find().await?.project)
     }
+}
+
+/// A directory of the same name must not lead to another project, or to another environment.
+async fn require_same(project: &Project, origin: &Origin, environment: Option<&str>) -> Result<()> {
+    let (_, history) = project.read_with_history(&[]).await?;
+    let Project { name, namespace, .. } = project;
+    if let Some((crate::origin::Relation::Different, other)) = history.relation(origin) {
+        bail!(
+            "the project {name} was deployed from {other}, and this is {origin}; pass -n {namespace} if you mean that project"
+        );
+    }
+    if let Some(why) = Setup::of(&history).other_environment(environment, namespace) {
+        bail!("{why}; pass -n {namespace} if you mean that one");
+    }
+    Ok(())
 }
 
 /// The workload of a service, as the file or the cluster names it.

@@ -1,6 +1,6 @@
 //! `balsa app history`, `rollback`, `down` and `prune`.
 
-use super::Scope;
+use super::{Found, Scope};
 use crate::apply::Executor;
 use crate::args::{Allowed, Rollout};
 use crate::check::Findings;
@@ -12,8 +12,9 @@ use crate::origin::{Origin, Relation};
 use crate::plan::{Mode, Plan};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
 use crate::render::DesiredState;
+use crate::setup::Setup;
 use crate::transaction::{self, PlannedRelease, Transaction};
-use crate::{baseline, guards, isolation, merge, retention};
+use crate::{baseline, environment, guards, isolation, merge, retention};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::output::{Format, print_table};
 use cli_support::text::printable;
@@ -56,12 +57,16 @@ pub struct Rollback {
 pub struct Down {
     #[command(flatten)]
     scope: Scope,
-    /// Also delete the project's volumes, with all their data. Mounted directories and external volumes stay.
+    /// Also delete the project's volumes, with all their data. Mounted directories and external volumes stay. A preview is
+    /// deleted with its namespace.
     #[arg(short, long)]
     volumes: bool,
     /// Delete a pod although it has data that is in no volume of the project.
     #[arg(long)]
     erase_data: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(clap::Args)]
@@ -71,6 +76,9 @@ pub struct Prune {
     /// Keep only this many releases that worked, with the current one. Releases that cannot be restored are always dropped.
     #[arg(long, default_value_t = retention::RELEASES_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
     keep: u32,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 fn description(action: Action) -> String {
@@ -154,7 +162,8 @@ pub(super) async fn restore(
     if !allowed.erase_data {
         obstacles.extend(guards::uninspected(&transaction.history, live));
     }
-    let change = PlannedRelease { action, origin, wanted, plan, pushed: BTreeSet::new() };
+    let setup = Setup::of(&transaction.history);
+    let change = PlannedRelease { action, origin, setup, wanted, plan, pushed: BTreeSet::new() };
     transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
     transaction.commit(lock, &change).await
 }
@@ -241,6 +250,7 @@ pub(super) async fn rollback(args: &Rollback) -> Result<()> {
                 .iter()
                 .map(|name| format!("{name} has no restart policy, so it was not started; `balsa deploy` starts it.")),
         );
+        environment::confirm(&Setup::of(history), &format!("returns it to release {number}"), args.rollout.yes)?;
         eprintln!("Rolling back to release {number}");
         let (wanted, allowed) = (
             DesiredState { contents, ..DesiredState::default() },
@@ -253,55 +263,76 @@ pub(super) async fn rollback(args: &Rollback) -> Result<()> {
     .await
 }
 
-pub(super) async fn down(args: &Down) -> Result<()> {
-    let (project, origin) = args.scope.find().await?;
-    transaction::locked(&project, PLAIN, async |mut transaction, lock| {
-        let (live, history) = (transaction.live(), &transaction.history);
-        if let Some((Relation::Different | Relation::Unknown, other)) =
-            origin.and_then(|origin| history.relation(&origin))
-        {
-            bail!(
-                "the project {} was deployed from {other}; pass -n {} if you mean that project",
-                project.name,
-                project.namespace
-            );
-        }
-        let (earlier, origin) =
-            history.intended().map(|last| (last.contents.clone(), last.origin.clone())).unwrap_or_default();
-        let erase_data = args.volumes || args.erase_data;
-        let lost_data = |workload| guards::lost_data(name(workload), &earlier, live);
-        if !erase_data && let Some(why) = live.own(&object::WORKLOADS).find_map(lost_data) {
-            bail!("{why}");
-        }
-        let (claims, kept): (Vec<_>, Vec<_>) = live.own(&[Kind::Claim]).cloned().partition(|claim| compose::is_volume_of(claim, &project.name));
-        let contents = ReleaseSpec { objects: Vec::new(), hosts: hosts::remembered(live, history), ..earlier };
-        restore(
-            &mut transaction,
-            lock,
-            (Action::Down, origin),
-            DesiredState { contents, ..DesiredState::default() },
-            Allowed { erase_data, ..Allowed::default() },
-        )
+/// Deletes the services. Returns the project's claims.
+async fn remove_services(
+    args: &Down,
+    origin: Option<Origin>,
+    mut transaction: Transaction<'_>,
+    lock: &Lock<'_>,
+) -> Result<Vec<Value>> {
+    let live = transaction.live();
+    let history = &transaction.history;
+    if let Some((Relation::Unknown, other)) = origin.and_then(|origin| history.relation(&origin)) {
+        bail!(
+            "the project {} was deployed from {other}; pass -n {} if you mean that project",
+            live.project,
+            live.namespace
+        );
+    }
+    let last = history.intended().cloned().unwrap_or_default();
+    let erase_data = args.volumes || args.erase_data;
+    let lost_data = |workload| guards::lost_data(name(workload), &last.contents, live);
+    if !erase_data && let Some(why) = live.own(&object::WORKLOADS).find_map(lost_data) {
+        bail!("{why}");
+    }
+    let claims = Vec::from_iter(live.own(&[Kind::Claim]).cloned());
+    let erased =
+        Vec::from_iter(claims.iter().filter(|claim| compose::is_volume_of(claim, live.project)).map(name)).join(", ");
+    if args.volumes && !erased.is_empty() {
+        let of = last.setup.environment.as_ref().map(|name| format!(" of the environment {name}")).unwrap_or_default();
+        let effect = format!("deletes all data in {erased}, in the namespace {}{of}", live.namespace);
+        volume_commands::confirm(&format!("This {effect}."), args.yes)
+            .with_context(|| format!("--volumes {effect}"))?;
+    } else {
+        environment::confirm(&last.setup, "deletes its services", args.yes)?;
+    }
+    let contents = ReleaseSpec { objects: Vec::new(), hosts: hosts::remembered(live, history), ..last.contents };
+    let wanted = DesiredState { contents, ..DesiredState::default() };
+    restore(&mut transaction, lock, (Action::Down, last.origin), wanted, Allowed { erase_data, ..Allowed::default() })
         .await?;
+    Ok(claims)
+}
+
+pub(super) async fn down(args: &Down) -> Result<()> {
+    let Found { project, origin, environment } = args.scope.find().await?;
+    let claims = transaction::locked(&project, PLAIN, async |transaction, lock| {
+        let mut claims = remove_services(args, origin, transaction, lock).await?;
         let executor = Executor::new(&project, lock, PLAIN.timeout, &|text| text.into());
-        if args.volumes {
-            for claim in &claims {
-                executor.delete(claim).await?;
-            }
+        for claim in claims.extract_if(.., |claim| args.volumes && compose::is_volume_of(claim, &project.name)) {
+            executor.delete(&claim).await?;
         }
-        for claim in kept.iter().map(object::name) {
-            let namespace = &project.namespace;
-            eprintln!("The claim {claim} stays, because it has a directory or a shared volume; `kubectl -n {namespace} delete pvc {claim}` deletes it.");
-        }
-        if !args.volumes && !claims.is_empty() {
-            eprintln!(
-                "The data stays in {}; pass --volumes to delete it.",
-                Vec::from_iter(claims.iter().map(object::name)).join(", ")
-            );
-        }
-        Ok(())
+        Ok(claims)
     })
-    .await
+    .await?;
+    if let (true, Some(preview)) = (args.volumes, environment.and_then(|environment| environment.preview)) {
+        environment::end_preview(&project.cluster, &preview).await?;
+        println!("Deleted the preview {}", preview.name);
+        return Ok(());
+    }
+    let (own, kept): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| compose::is_volume_of(claim, &project.name));
+    for claim in kept.into_iter().map(name) {
+        let namespace = &project.namespace;
+        eprintln!(
+            "The claim {claim} stays, because it has a directory or a shared volume; `kubectl -n {namespace} delete pvc {claim}` deletes it."
+        );
+    }
+    if !own.is_empty() {
+        eprintln!(
+            "The data stays in {}; pass --volumes to delete it.",
+            Vec::from_iter(own.into_iter().map(name)).join(", ")
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn prune(args: &Prune) -> Result<()> {
@@ -310,6 +341,9 @@ pub(super) async fn prune(args: &Prune) -> Result<()> {
         let lost = retention::unrestorable(&project, &transaction.history, transaction.live()).await?;
         let mut numbers = retention::surplus(&transaction.history, args.keep as usize);
         numbers.extend(lost.into_iter().map(|(number, _)| number));
+        if !numbers.is_empty() {
+            environment::confirm(&Setup::of(&transaction.history), "drops releases", args.yes)?;
+        }
         let executor = Executor::new(&project, lock, PLAIN.timeout, &|text| text.into());
         retention::drop_releases(&executor, &mut transaction.history, &numbers, true).await?;
         numbers.iter().for_each(|number| println!("Dropped release {number}"));

@@ -3,7 +3,6 @@
 use super::cluster::Cluster;
 use crate::args::Allowed;
 use crate::baseline::{self, RollbackTarget};
-use crate::command::{Known, Request};
 use crate::hosts::{self, Ca};
 use crate::kind::Kind;
 use crate::object::{self, LiveState, kind, subject};
@@ -11,6 +10,7 @@ use crate::origin::Origin;
 use crate::plan::{Plan, Step};
 use crate::ports::{self, Pool};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
+use crate::request::{Known, Request};
 use crate::rollback::{Failure, Rollback};
 use crate::transaction::PlannedRelease;
 use crate::variables::Assignment;
@@ -95,9 +95,12 @@ impl World {
                 .values("--env")
                 .map(|text| Assignment::parse(text, |_| None))
                 .collect::<Result<_>>()?,
-            hosts: hosts::Changes { added, removed, removes_all: command.has("--no-host") },
+            hosts: hosts::Changes { added, removed, removes_others: command.has("--no-host") },
             health_flags: command.values("--health-path").map(String::from).collect(),
             origin: self.origin.clone(),
+            setup: Default::default(),
+            dropped: Vec::new(),
+            names_namespace: false,
             model,
             options,
         })
