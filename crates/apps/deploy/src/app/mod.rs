@@ -6,6 +6,7 @@ mod logs;
 mod ps;
 pub(crate) mod releases;
 mod run;
+mod scale;
 mod tasks;
 mod volumes;
 
@@ -41,6 +42,9 @@ pub enum Command {
     /// Replace the pods of services, without changing the release.
     #[command(after_help = "Examples:\n  balsa app restart\n  balsa app restart web")]
     Restart(containers::Restart),
+    /// Change the number of replicas of services, without changing the release.
+    #[command(after_help = "Examples:\n  balsa app scale web=3 worker=0")]
+    Scale(scale::Args),
     /// List the releases.
     #[command(after_help = "Examples:\n  balsa app history")]
     History(releases::HistoryArgs),
@@ -196,6 +200,7 @@ pub fn run(command: &Command) -> Result<i32> {
         Command::Ps(args) => block_on(ps::run(args))?,
         Command::Logs(args) => block_on(logs::run(args))?,
         Command::Restart(args) => block_on(containers::restart(args))?,
+        Command::Scale(args) => block_on(scale::run(args))?,
         Command::History(args) => block_on(releases::history(args))?,
         Command::Rollback(args) => block_on(releases::rollback(args))?,
         Command::Env(args) => block_on(env::run(args))?,
