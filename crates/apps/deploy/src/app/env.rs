@@ -28,6 +28,13 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Change {
+    /// Print the value of a stored variable.
+    #[command(after_help = "Examples:\n  balsa app env get DB_PASSWORD")]
+    Get {
+        /// As `balsa app env` lists it.
+        #[arg(value_name = "[SERVICE:]NAME")]
+        variable: String,
+    },
     /// Set variables in a new release. Without SERVICE, each service that the project builds gets them.
     #[command(
         after_help = "Examples:\n  balsa app env set LOG_LEVEL=debug db:PGOPTIONS=-v\n  SECRET_KEY=... balsa app env set SECRET_KEY"
@@ -89,6 +96,17 @@ async fn list(scope: &Scope) -> Result<()> {
             .map(|(workload, variable)| vec![printable(variable), name(workload).into(), "kubectl".into()]),
     );
     print_table(&rows);
+    Ok(())
+}
+
+async fn get(scope: &Scope, wanted: &Name) -> Result<()> {
+    let project = scope.project().await?;
+    let history = History::of(project.live(&project.read(&[Kind::Secret]).await?))?;
+    let mut all = history.intended().into_iter().flat_map(|release| release.contents.variables.all());
+    let (_, value) = all
+        .find(|(name, _)| name == wanted)
+        .with_context(|| format!("{wanted} is not stored in the cluster; `balsa app env` lists those that are"))?;
+    cli_support::println!("{value}");
     Ok(())
 }
 
@@ -178,6 +196,7 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
 pub(super) async fn run(args: &Args) -> Result<()> {
     match &args.change {
         None => list(&args.scope).await,
+        Some(Change::Get { variable }) => get(&args.scope, &Name::parse(variable)?).await,
         Some(Change::Set { variables, file, settings }) => {
             let mut set = file.as_deref().map(Assignment::of_file).transpose()?.unwrap_or_default();
             for text in variables {

@@ -51,7 +51,7 @@ pub enum Command {
     /// Return to an earlier release, with its images and variables. The hosts and the data stay, and no migration runs.
     #[command(after_help = "Examples:\n  balsa app rollback\n  balsa app rollback 7")]
     Rollback(releases::Rollback),
-    /// List, set or remove the variables that are stored in the cluster. Their values are never printed.
+    /// List, set or remove the variables that are stored in the cluster. Only `get` prints a value.
     #[command(
         after_help = "Examples:\n  balsa app env\n  balsa app env set SECRET_KEY db:POSTGRES_LOG=all\n  balsa app env unset DEBUG"
     )]
