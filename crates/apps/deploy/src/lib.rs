@@ -22,6 +22,7 @@ mod lock;
 mod merge;
 mod nodes;
 mod object;
+mod old_values;
 mod origin;
 mod plan;
 mod ports;

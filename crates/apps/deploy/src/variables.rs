@@ -92,6 +92,11 @@ pub(crate) fn gets_shared(workload: &Value) -> bool {
     objects::images::is_built_in(object::image(workload))
 }
 
+/// Whether a Secret of a workload has its stored variables.
+pub(crate) fn is_secret_of(workload: &Value, secret: &str) -> bool {
+    secret.strip_prefix(object::name(workload)).is_some_and(|rest| rest.starts_with(INFIX))
+}
+
 impl Variables {
     pub(crate) fn set(&mut self, Assignment { name, value }: &Assignment) {
         let scope = match &name.service {

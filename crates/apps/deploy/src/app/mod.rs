@@ -49,7 +49,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  balsa app history")]
     History(releases::HistoryArgs),
     /// Return to an earlier release, with its images and variables. The hosts and the data stay, and no migration runs.
-    #[command(after_help = "Examples:\n  balsa app rollback\n  balsa app rollback 7")]
+    #[command(after_help = "Examples:\n  balsa app rollback\n  balsa app rollback 7 --keep-env")]
     Rollback(releases::Rollback),
     /// List, set or remove the variables that are stored in the cluster. Only `get` prints a value.
     #[command(

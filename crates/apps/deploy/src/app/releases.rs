@@ -8,6 +8,7 @@ use crate::hosts::{self, Remembered};
 use crate::kind::Kind;
 use crate::lock::Lock;
 use crate::object::{self, LiveState, kind, name};
+use crate::old_values::OldValues;
 use crate::origin::{Origin, Relation};
 use crate::plan::{Mode, Plan};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
@@ -46,6 +47,9 @@ pub struct Rollback {
     /// Stop serving this host, whose service the release does not have. Can be repeated.
     #[arg(long, value_name = "NAME")]
     remove_host: Vec<Host>,
+    /// Keep today's stored variables, in place of those of the release.
+    #[arg(long)]
+    keep_env: bool,
     /// Replace a pod although it has data that is in no volume of the project.
     #[arg(long)]
     erase_data: bool,
@@ -228,6 +232,21 @@ pub(crate) fn with_current_hosts(
     Ok(restored)
 }
 
+/// What a rollback to `spec` changes beyond the services, and what it leaves.
+fn notes(spec: &ReleaseSpec, number: u32, history: &History, live: LiveState) -> Vec<String> {
+    let mut notes = baseline::migrations(spec, live);
+    let variables =
+        history.intended().map(|last| last.contents.variables.differences(&spec.variables)).unwrap_or_default();
+    notes.extend(variables.iter().map(|name| format!("The variable {name} is as it was in release {number}.")));
+    let restorable = baseline::restorable_jobs(spec, live);
+    let stopped = spec.lasting_jobs.difference(&restorable);
+    notes
+        .extend(stopped.map(|name| {
+            format!("{name} is not restarted by itself, so it was not started; `balsa deploy` starts it.")
+        }));
+    notes
+}
+
 pub(super) async fn rollback(args: &Rollback) -> Result<()> {
     let project = args.scope.project().await?;
     transaction::locked(&project, args.rollout, async |mut transaction, lock| {
@@ -239,23 +258,23 @@ pub(super) async fn rollback(args: &Rollback) -> Result<()> {
             bail!("release {number} cannot be restored, because {why}; choose another, or deploy its commit");
         }
         let contents = with_current_hosts(&contents, hosts::remembered(live, history), &args.remove_host, live)?;
-        let mut notes = baseline::migrations(&contents, live);
-        let variables =
-            history.intended().map(|last| last.contents.variables.differences(&contents.variables)).unwrap_or_default();
-        notes.extend(variables.iter().map(|name| format!("The variable {name} is as it was in release {number}.")));
-        let stopped =
-            contents.lasting_jobs.difference(&baseline::restorable_jobs(&contents, live)).cloned().collect::<Vec<_>>();
-        notes.extend(
-            stopped
-                .iter()
-                .map(|name| format!("{name} has no restart policy, so it was not started; `balsa deploy` starts it.")),
-        );
-        environment::confirm(&Setup::of(history), &format!("returns it to release {number}"), args.rollout.yes)?;
+        let old_values = OldValues::of(history, live);
+        let returning = Vec::from_iter(old_values.returning(&contents).iter().map(ToString::to_string)).join(", ");
+        let wanted = if args.keep_env {
+            old_values.replace(&contents)?
+        } else {
+            DesiredState { contents, ..DesiredState::default() }
+        };
+        let notes = notes(&wanted.contents, number, history, live);
+        if args.keep_env || returning.is_empty() {
+            environment::confirm(&Setup::of(history), &format!("returns it to release {number}"), args.rollout.yes)?;
+        } else {
+            let effect = format!("has an old value of {returning}; --keep-env keeps today's");
+            let asked = volume_commands::confirm(&format!("Release {number} {effect}."), args.rollout.yes);
+            asked.with_context(|| format!("release {number} {effect}"))?;
+        }
         eprintln!("Rolling back to release {number}");
-        let (wanted, allowed) = (
-            DesiredState { contents, ..DesiredState::default() },
-            Allowed { erase_data: args.erase_data, ..Allowed::default() },
-        );
+        let allowed = Allowed { erase_data: args.erase_data, ..Allowed::default() };
         restore(&mut transaction, lock, (Action::Rollback(number), origin), wanted, allowed).await?;
         notes.iter().for_each(|note| eprintln!("{}", printable(note)));
         Ok(())

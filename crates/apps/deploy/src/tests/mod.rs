@@ -3,6 +3,7 @@
 mod cluster;
 mod generated;
 mod isolation;
+mod old_values;
 mod placement;
 mod scenarios;
 mod world;

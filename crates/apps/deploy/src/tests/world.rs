@@ -15,8 +15,8 @@ use crate::rollback::{Failure, Rollback};
 use crate::transaction::PlannedRelease;
 use crate::variables::Assignment;
 use anyhow::{Context, Result, bail, ensure};
+use compose::Options;
 use compose::images::Resolved;
-use compose::{Model, Options};
 use generators::edits::{self, Entrance, Outcome, Project, Run};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,18 +83,19 @@ impl World {
     }
 
     fn request(&self, command: &Command) -> Result<Request> {
-        let (model, mut options) =
-            (Model::read_with(&self.path(command.project), Default::default())?, Options::default());
+        let assignments =
+            command.values("--env").map(|text| Assignment::parse(text, |_| None)).collect::<Result<Vec<_>>>()?;
+        let overrides = assignments.iter().map(|one| (one.name.to_string(), one.value.clone())).collect();
+        let source = compose::Source { path: self.path(command.project), overrides, ..Default::default() };
+        let model = compose::Located::of(&source)?.load()?;
+        let mut options = Options::default();
         let names = Vec::from_iter(command.run.flags.iter().filter(|word| !word.starts_with('-')).cloned());
         let [added, removed] =
             ["--host", "--remove-host"].map(|flag| command.values(flag).map(|host| host.parse().unwrap()).collect());
         Ok(Request {
             selected: model.select(&names, &mut options)?,
             is_partial: !names.is_empty(),
-            assignments: command
-                .values("--env")
-                .map(|text| Assignment::parse(text, |_| None))
-                .collect::<Result<_>>()?,
+            assignments,
             hosts: hosts::Changes { added, removed, removes_others: command.has("--no-host") },
             health_flags: command.values("--health-path").map(String::from).collect(),
             origin: self.origin.clone(),
