@@ -122,7 +122,7 @@ impl Request {
             origin: &self.origin,
             file: &file,
             hosts: &self.hosts,
-            unset_variables: self.model.unset_variables(),
+            unset_variables: &self.model.unset_variables(&self.selected),
         };
         let misdirection = self.misdirection(history, live, allowed.take_over);
         if let Some(why) = misdirection.or_else(|| guards::other_project(plan, wanted, &source, history, live, allowed))

@@ -278,9 +278,14 @@ impl Model {
         &self.variables.used
     }
 
-    /// The variables that the files use without a value or a default.
-    pub fn unset_variables(&self) -> &BTreeSet<String> {
-        &self.variables.unset
+    /// The variables that these services, or the rest of the files, use without a value or a default.
+    pub fn unset_variables(&self, services: &BTreeSet<String>) -> BTreeSet<String> {
+        let used = self
+            .variables
+            .unset_by_service
+            .iter()
+            .filter(|(service, _)| service.is_empty() || services.contains(service));
+        used.map(|(_, name)| name.clone()).collect()
     }
 }
 
@@ -355,6 +360,7 @@ impl Loader {
         add_env_files(&mut scope, &env_files)?;
         let model = self.merged(&files, own, &mut scope, depth + 1)?;
         variables.unset.append(&mut scope.unset);
+        variables.unset_by_service.append(&mut scope.unset_by_service);
         variables.used.append(&mut scope.used);
         Ok(model)
     }
@@ -383,6 +389,9 @@ impl Loader {
         } else {
             self.extended(document, parent, directory, variables, depth + 1)?
         };
+        let inherited = variables.unset_by_service.iter().filter(|(service, _)| service == parent);
+        let inherited = Vec::from_iter(inherited.map(|(_, variable)| (String::new(), variable.clone())));
+        variables.unset_by_service.extend(inherited);
         document.remove_replaced(&mut base, &["services", name]);
         merge::merge(&mut base, service, &["services", name]);
         Ok(base)

@@ -13,6 +13,10 @@ pub struct Variables {
     pub(crate) values: BTreeMap<String, String>,
     /// Names that were used without a value or a default.
     pub(crate) unset: BTreeSet<String>,
+    /// The same, each after the service that uses it. That is empty for any other place, and for a service that is extended.
+    pub(crate) unset_by_service: BTreeSet<(String, String)>,
+    /// The service that is being interpolated.
+    pub(crate) service: String,
     /// Names that were used with a value.
     pub(crate) used: BTreeSet<String>,
 }
@@ -93,6 +97,7 @@ impl Variables {
             (None | Some(("-" | "?", _)), Some(value)) => Ok(value),
             (None, None) => {
                 self.unset.insert(name.into());
+                self.unset_by_service.insert((self.service.clone(), name.into()));
                 Ok(String::new())
             }
             (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => self.expand_nested(other, depth + 1),
@@ -133,7 +138,13 @@ impl Variables {
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.expand_all(item, path))?,
             Value::Object(fields) => {
                 for (key, inner) in fields {
+                    if path == "services" {
+                        self.service.clone_from(key);
+                    }
                     self.expand_all(inner, format!("{path}.{key}").trim_start_matches('.'))?;
+                    if path == "services" {
+                        self.service.clear();
+                    }
                 }
             }
             _ => {}

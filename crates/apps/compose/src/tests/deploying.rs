@@ -245,7 +245,10 @@ fn a_variable_of_the_cluster_takes_precedence_only_over_the_default_file() {
     source.files = vec![dir.path().join("compose.yaml"), dir.path().join("more.yaml")];
     let model = load(&source);
     assert_eq!([&model.service("a")["image"], &model.service("b")["image"]], ["o f d ", "b"]);
-    assert_eq!((model.used_variables().len(), model.unset_variables().len()), (3, 1));
+    assert_eq!(
+        (model.used_variables().len(), model.unset_variables(&["a".to_string(), "b".to_string()].into()).len()),
+        (3, 1)
+    );
 }
 
 #[test]

@@ -324,3 +324,16 @@ fn each_service_has_one_line() {
         "{output}"
     );
 }
+
+#[test]
+fn a_missing_variable_of_a_disabled_profile_blocks_no_deploy() {
+    let world = &mut world();
+    let tool = "tool: {build: web, profiles: [tools], environment: {KEY: '${KEY}'}}";
+    let file = world.path("shop").join(".env");
+    std::fs::write(&file, "KEY=1").unwrap();
+    check(world, &[WEB, tool], "", "ok");
+    std::fs::remove_file(file).unwrap();
+    let child = "child: {extends: tool, profiles: !reset []}";
+    check(world, &[WEB, tool, child], "", "failed the files use KEY");
+    check(world, &[&WEB.replace("[a]", "[b]"), tool], "", "ok");
+}
