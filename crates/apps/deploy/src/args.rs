@@ -123,6 +123,12 @@ impl Rollout {
 }
 
 impl Args {
+    /// As for `balsa deploy` without any flag.
+    pub(crate) fn defaults() -> anyhow::Result<Args> {
+        let command = <Args as clap::Args>::augment_args(clap::Command::new("deploy"));
+        Ok(clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(["deploy"])?)?)
+    }
+
     /// clap would print a value that it rejects, so these are parsed later.
     pub(crate) fn assignments(&self) -> anyhow::Result<Vec<Assignment>> {
         self.env.iter().map(|text| Assignment::parse(text, |name| std::env::var(name).ok())).collect()

@@ -82,14 +82,15 @@ fn print_notes(rendered: &RenderOutput, plan: &Plan, hide: impl Fn(&str) -> Stri
     limits.chain(rendered.warnings.iter().cloned()).for_each(|warning| warn(&hide(&warning)));
 }
 
-/// Plans and checks the release. It changes nothing.
-async fn prepare(
+/// Resolves the stock images, and renders the release with them.
+pub(crate) async fn render(
     args: &Args,
     request: &Request,
     images: &mut Images<'_>,
     transaction: &Transaction<'_>,
-) -> Result<PlannedRelease> {
-    let (live, history) = (transaction.live(), &transaction.history);
+) -> Result<(RenderOutput, Findings)> {
+    let live = transaction.live();
+    let history = &transaction.history;
     let draft = request.render(&Known { services: &images.built, directories: &images.directories }, history, live)?;
     let earlier = request.inherited(history)?.images;
     let resolver = Resolver { project: transaction.project, live, earlier: &earlier, pulls_all: args.pull };
@@ -113,13 +114,23 @@ async fn prepare(
         );
         images.add_directory(written, path).await?;
     };
+    let warnings = [nodes::warnings(live.cluster), resolution.warnings].concat();
+    Ok((rendered, Findings { failures: resolution.failures, warnings }))
+}
+
+/// Plans and checks the release. It changes nothing.
+async fn prepare(
+    args: &Args,
+    request: &Request,
+    images: &mut Images<'_>,
+    transaction: &Transaction<'_>,
+) -> Result<PlannedRelease> {
+    let live = transaction.live();
+    let history = &transaction.history;
+    let (rendered, findings) = render(args, request, images, transaction).await?;
     let change =
         PlannedRelease { pushed: images.names(), ..request.change(&rendered, history, live, transaction.snapshot.ca) };
     print_notes(&rendered, &change.plan, transaction.hider(&change.wanted.contents));
-    let findings = Findings {
-        failures: resolution.failures,
-        warnings: [nodes::warnings(live.cluster), resolution.warnings].concat(),
-    };
     let mut obstacles = request.obstacles(&change, history, live, args.allowed);
     if !args.allowed.isolate && !isolation::newly_isolated(&change.plan, live).is_empty() {
         let clients = crate::check::clients(transaction.project).await;

@@ -8,6 +8,7 @@ pub(crate) mod releases;
 mod run;
 mod scale;
 mod tasks;
+mod undeployed;
 mod volumes;
 
 use crate::environment;

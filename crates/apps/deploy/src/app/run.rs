@@ -3,11 +3,13 @@
 //! The container sleeps, and the command runs in it as with `exec`. The output of a container's own process passes through its
 //! log, which merges the streams and can lack the last lines. That is used only for an image without `sleep`.
 
-use super::{Scope, workload};
+use super::{Found, Scope, undeployed, workload};
 use crate::apply::pause;
 use crate::kind::Kind;
 use crate::object::{self, LiveState, name, path};
 use crate::project::Project;
+use crate::release::{History, ReleaseSpec};
+use crate::request::Files;
 use crate::variables::Assignment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cli_support::output;
@@ -109,11 +111,11 @@ fn sleeping(pod: &Value, image: &Settings, hidden: &Value) -> (Value, Vec<String
 }
 
 /// The service's NetworkPolicy, for the pod.
-fn policy(live: LiveState, service: &str, name: &str) -> Option<Value> {
-    let spec = NetworkPolicy::of(live.get(Kind::NetworkPolicy, service)?).spec();
+fn policy(of_service: &Value, name: &str) -> Value {
+    let spec = NetworkPolicy::of(of_service).spec();
     let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec});
     NetworkPolicy::edit(&mut policy).spec().pod_selector().set(json!({"matchLabels": {RUN: name}}));
-    Some(policy)
+    policy
 }
 
 /// Returns the pod once `is_reached` is true of it.
@@ -195,49 +197,78 @@ async fn remove(project: &Project, created: &mut Vec<Value>) -> Result<()> {
     Ok(())
 }
 
+/// `None` unless only the files have the service. They count only if they have selected the project.
+async fn prepare(args: &Args, found: &Found, live: LiveState<'_>, history: &History) -> Result<Option<ReleaseSpec>> {
+    let service = compose::label(&args.service);
+    let is_recorded = history.intended().is_some_and(|release| release.contents.workload(&service).is_some());
+    if is_recorded || live.workload(&service).is_some() || found.origin.is_none() {
+        return Ok(None);
+    }
+    let source =
+        found.environment.as_ref().map_or_else(|| args.scope.source(), |environment| environment.source.clone());
+    let files = Files { source, environment: found.environment.clone(), services: vec![args.service.clone()] };
+    undeployed::prepare(&found.project, &files, &args.service).await.map(Some)
+}
+
 pub(super) async fn run(args: &Args) -> Result<i32> {
     let variables = args.env.iter().map(|text| Assignment::parse(text, |name| std::env::var(name).ok()));
     let variables = variables.collect::<Result<Vec<_>>>().context("--env")?;
-    let project = args.scope.project().await?;
-    let cluster = project.read(&[&object::WORKLOADS[..], &[Kind::NetworkPolicy, Kind::Secret]].concat()).await?;
-    let (live, history) = (project.live(&cluster), crate::release::History::of(project.live(&cluster))?);
+    let found = args.scope.find().await?;
+    let project = &found.project;
+    let kinds = [&object::WORKLOADS[..], &[Kind::NetworkPolicy, Kind::Secret]].concat();
+    let mut cluster = project.read(&kinds).await?;
+    let history = History::of(project.live(&cluster))?;
+    let prepared = prepare(args, &found, project.live(&cluster), &history).await?;
+    if prepared.is_some() {
+        cluster = project.read(&kinds).await?;
+    }
+    let live = project.live(&cluster);
+    let service = compose::label(&args.service);
     // After a rollback, a one-off service is missing in the cluster, or is that of the failed release.
-    let recorded = history.intended().and_then(|release| release.contents.workload(&compose::label(&args.service)));
-    let workload = recorded.filter(|one| object::is_job(one)).map_or_else(|| workload(live, &args.service), Ok)?;
+    let recorded =
+        history.intended().and_then(|release| release.contents.workload(&service)).filter(|one| object::is_job(one));
+    let workload = prepared
+        .as_ref()
+        .and_then(|spec| spec.workload(&service))
+        .or(recorded)
+        .map_or_else(|| workload(live, &args.service), Ok)?;
     if object::is_task(workload) && args.command.is_empty() && args.entrypoint.is_none() && variables.is_empty() {
-        let pod = super::tasks::start(&project, workload, live, args.timeout).await?;
-        return follow(&project, &pod, Streams { has_input: false, is_terminal: false }, args.timeout).await;
+        let pod = super::tasks::start(project, workload, live, args.timeout).await?;
+        return follow(project, &pod, Streams { has_input: false, is_terminal: false }, args.timeout).await;
     }
     let is_terminal = !args.no_tty && cli_support::exec::has_terminal();
     let streams = Streams { has_input: args.interactive || std::io::stdin().is_terminal(), is_terminal };
     let name = format!("{}-run-{:06x}", name(workload), cli_support::seed() >> 40);
-    let (pod, policy) = (pod(workload, args, streams, &variables, &name), policy(live, object::name(workload), &name));
+    let pod = pod(workload, args, streams, &variables, &name);
+    let is_policy = |object: &&Value| object::kind(object) == Kind::NetworkPolicy && object::name(object) == service;
+    let of_service =
+        prepared.iter().flat_map(|spec| &spec.objects).find(is_policy).or(live.get(Kind::NetworkPolicy, &service));
+    let policy = of_service.map(|of_service| policy(of_service, &name));
+    let image = prepared.as_ref().and_then(|spec| spec.image(&service)).or(history.image(object::image(workload)));
     let hidden =
         object::secrets(workload).into_iter().find(|secret| arguments::is_secret_of(object::name(workload), secret));
     let hidden = hidden.and_then(|secret| live.get(Kind::Secret, &secret)).unwrap_or(&Value::Null);
     let mut created = Vec::new();
     let work = async {
-        if let Some((idle, command)) =
-            history.image(object::image(workload)).map(|image| sleeping(&pod, &image.settings, hidden))
-        {
+        if let Some((idle, command)) = image.map(|image| sleeping(&pod, &image.settings, hidden)) {
             ensure!(!command.is_empty(), "the service has no command; specify one");
-            let idle = start(&project, &idle, policy.as_ref(), &mut created).await?;
-            if object::is_running(&wait(&project, &idle, args.timeout, has_started).await?) {
+            let idle = start(project, &idle, policy.as_ref(), &mut created).await?;
+            if object::is_running(&wait(project, &idle, args.timeout, has_started).await?) {
                 let (namespace, stdin, tty) = (project.namespace.clone(), streams.has_input, streams.is_terminal);
                 let exec = ExecStart { namespace, pod: name.clone(), command, stdin, tty, ..ExecStart::default() };
                 return cli_support::exec::run(&project.cluster.rest.access(), exec).await;
             }
-            remove(&project, &mut created).await?;
+            remove(project, &mut created).await?;
         }
         crate::warn(
             "the command's output is read from its log, which can be incomplete; see docs/reference/releases.md",
         );
-        follow(&project, &start(&project, &pod, policy.as_ref(), &mut created).await?, streams, args.timeout).await
+        follow(project, &start(project, &pod, policy.as_ref(), &mut created).await?, streams, args.timeout).await
     };
     let result = tokio::select! {
         result = work => result,
         _ = cli_support::stop_signal() => Err(anyhow!("interrupted")),
     };
-    remove(&project, &mut created).await?;
+    remove(project, &mut created).await?;
     result
 }
