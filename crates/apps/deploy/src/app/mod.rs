@@ -2,6 +2,7 @@
 
 mod containers;
 mod env;
+mod list;
 mod logs;
 mod ps;
 pub(crate) mod releases;
@@ -25,6 +26,9 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub enum Command {
+    /// List all projects of the cluster, with their environments.
+    #[command(after_help = "Examples:\n  balsa app list")]
+    List(list::Args),
     /// List the services, their state and their URLs.
     #[command(after_help = "Examples:\n  balsa app ps\n  balsa app ps -n shop -o json")]
     Ps(ps::Args),
@@ -198,6 +202,7 @@ pub fn run(command: &Command) -> Result<i32> {
     match command {
         Command::Exec(args) => return block_on(containers::exec(args)),
         Command::Run(args) => return block_on(run::run(args)),
+        Command::List(args) => block_on(list::run(args))?,
         Command::Ps(args) => block_on(ps::run(args))?,
         Command::Logs(args) => block_on(logs::run(args))?,
         Command::Restart(args) => block_on(containers::restart(args))?,
