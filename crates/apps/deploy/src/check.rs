@@ -72,7 +72,7 @@ pub(crate) async fn clients(project: &Project) -> ClientsResponse {
 }
 
 /// The text of a header such as `299 - "text"`.
-fn warning(value: &header::HeaderValue) -> String {
+pub(crate) fn warning(value: &header::HeaderValue) -> String {
     let text = String::from_utf8_lossy(value.as_bytes());
     let quoted = text.find('"').map_or(&*text, |at| &text[at..]);
     serde_json::from_str(quoted).unwrap_or_else(|_| quoted.into())

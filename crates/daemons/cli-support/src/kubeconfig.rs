@@ -32,6 +32,19 @@ pub fn login(access: &Access) -> Option<Login> {
 
 /// A kubeconfig with a context per (name, host:port), `current` chosen.
 pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Credential) -> String {
+    let certificate = STANDARD.encode(&user.certificate);
+    let key = STANDARD.encode(pki::portable_key(&user.key));
+    document_of(servers, current, ca, json!({"client-certificate-data": certificate, "client-key-data": key}))
+}
+
+/// The same for a bearer token, with the servers of `access`.
+pub fn document_with_token(access: &Access, token: &str) -> String {
+    let servers = Vec::from_iter(access.servers.iter().map(|server| (server.name.clone(), server.address.clone())));
+    let current = servers.first().map_or("", |(name, _)| name);
+    document_of(&servers, current, &access.ca, json!({"token": token}))
+}
+
+fn document_of(servers: &[(String, String)], current: &str, ca: &str, user: objects::Value) -> String {
     let encode = |text: &str| STANDARD.encode(text);
     let cluster = |(name, server): &(String, String)| json!({"name": name, "cluster": {"server": format!("https://{server}"), "certificate-authority-data": encode(ca)}});
     let context = |(name, _): &(String, String)| json!({"name": name, "context": {"cluster": name, "user": "admin"}});
@@ -39,9 +52,7 @@ pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Cr
         "apiVersion": "v1", "kind": "Config", "current-context": current,
         "clusters": servers.iter().map(cluster).collect::<Vec<_>>(),
         "contexts": servers.iter().map(context).collect::<Vec<_>>(),
-        "users": [{"name": "admin", "user": {
-            "client-certificate-data": encode(&user.certificate), "client-key-data": encode(&pki::portable_key(&user.key)),
-        }}],
+        "users": [{"name": "admin", "user": user}],
     });
     // JSON is YAML; kubectl reads it, and people can.
     serde_json::to_string_pretty(&document).expect("a JSON value serialises") + "\n"

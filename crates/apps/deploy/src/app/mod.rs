@@ -1,6 +1,7 @@
 //! `balsa app`: the commands for a project that runs.
 
 mod containers;
+mod credential;
 mod env;
 mod list;
 mod logs;
@@ -68,6 +69,10 @@ pub enum Command {
     /// Drop old releases and revisions, and free the space of their images.
     #[command(after_help = "Examples:\n  balsa app prune\n  balsa app prune --keep 1")]
     Prune(releases::Prune),
+    /// Create, list and revoke kubeconfigs for CI, each of which can deploy one project.
+    #[command(after_help = "Examples:\n  balsa app credential create --out ci.kubeconfig\n  balsa app credential list")]
+    #[command(mut_arg("kubeconfig", |flag| flag.global(true)), mut_arg("dir", |flag| flag.global(true)))]
+    Credential(credential::Args),
     #[command(flatten)]
     Volumes(volumes::Command),
 }
@@ -212,6 +217,7 @@ pub fn run(command: &Command) -> Result<i32> {
         Command::Env(args) => block_on(env::run(args))?,
         Command::Down(args) => block_on(releases::down(args))?,
         Command::Prune(args) => block_on(releases::prune(args))?,
+        Command::Credential(args) => block_on(credential::run(args))?,
         Command::Volumes(command) => volumes::run(command)?,
     }
     Ok(0)
