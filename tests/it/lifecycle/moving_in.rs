@@ -106,7 +106,7 @@ pub(super) fn volumes_get_the_files_of_the_image_and_of_copies(cluster: &Cluster
     sh(project.path(), &format!("{IMAGE_FILES} mkdir up; echo copied > up/file; echo \"$0\" > compose.yaml"), SITE);
     cluster.dev(&["load", &path("image.tar")]);
     let report = cluster.ok(&["import", &path(""), "--apply", "--timeout", "2m"]);
-    assert!(report.contains("The image's VOLUME /state lasts only as long as this pod"), "{report}");
+    assert!(report.contains("app-state starts empty; its data is in /state of the container site-app-1"), "{report}");
     cluster.eventually_prints("logs -n site job/app", "1234 50 1234 shipped copied");
 
     let copy = ["volume", "copy", &path("up"), "claim:site/pages", "--in-use", "--overwrite"];

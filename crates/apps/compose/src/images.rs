@@ -108,10 +108,21 @@ impl Model {
         Some(Stock { name, is_pulled_again })
     }
 
+    /// Whether a service gets claims for the `VOLUME` of its stock image. The replicas of a cache must not share one.
+    pub fn keeps_image_volumes(&self, service: &str) -> bool {
+        running::is_single(self.service(service))
+    }
+
+    /// The part of `use_image` that an import applies.
+    pub fn use_image_volumes(&mut self, service: &str, settings: &Settings) {
+        if let Some(service) = self.services_mut().get_mut(service) {
+            add_volumes(service, settings);
+        }
+    }
+
     pub fn use_image(&mut self, service: &str, image: &Resolved) {
         let Some(service) = self.services_mut().get_mut(service) else { return };
         let is_built = image.written.is_empty();
-        // The replicas of a stock image, such as a cache, must not share one claim.
         if is_built || running::is_single(service) {
             add_volumes(service, &image.settings);
         }

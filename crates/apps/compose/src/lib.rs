@@ -224,10 +224,6 @@ impl Project<'_> {
         let first = self.model.files.first().map(|file| file.display().to_string()).unwrap_or_default();
         let mut entry =
             Entry::about("Compose file", &first, Category::Translated, format!("read {}", files.join(", ")));
-        entry.note(
-            Category::Translated,
-            "a VOLUME that only an image declares lasts as long as its pod; --apply lists each",
-        );
         let (mut top, mut notes) = (Fields::of("", self.model.document.clone()), self.claims.notes.clone());
         if !top.take("version").is_null() {
             entry.note(Category::Translated, "version has no effect, as in Docker");

@@ -9,6 +9,7 @@ mod classes;
 mod classify;
 mod clean;
 mod data;
+mod image_volumes;
 mod ingress;
 mod manifests;
 mod readiness;
@@ -26,7 +27,7 @@ use cli_support::rest::Rest;
 use cli_support::text::quote;
 use cli_support::{eprintln, println};
 use inventory::Inventory;
-use inventory::entry::{Category, Outcome};
+use inventory::entry::{Category, Entry, Outcome};
 use inventory::target::REQUEST_MAX;
 use objects::ValueExt;
 use report::Report;
@@ -110,7 +111,17 @@ async fn read_compose(args: &Args, target: Option<&Target>, cluster: &mut Invent
         is_stopped: args.stopped || (args.output == Format::Yaml && !args.apply),
         published: Vec::new(),
     };
-    compose::translate(&model, cluster, &options).map(Report::from)
+    let draft = compose::translate(&model, cluster, &options)?;
+    let Some(target) = target else {
+        let mut report = Report::from(draft);
+        let note = "without a target, the images are not inspected, and their VOLUME paths get no claims";
+        report.entries.push(Entry::about("Images", &model.namespace, Category::Limited, note));
+        return Ok(report);
+    };
+    let unknown = image_volumes::add(target, cluster, &draft, &mut model).await;
+    let mut report = Report::from(compose::translate(&model, cluster, &options)?);
+    image_volumes::leave_out(&mut report, &unknown);
+    Ok(report)
 }
 
 async fn read(args: &Args, source: &Source, target: Option<&Target>, cluster: &mut Inventory) -> Result<Report> {
@@ -190,6 +201,7 @@ async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
         load_referents(&target.rest, &report, &mut cluster).await;
         protect_deployed(&mut report, &cluster);
         target::check(&target.rest, &cluster, &mut report).await?;
+        image_volumes::protect(&mut report, &cluster);
     }
     requirements::check(&mut report, &cluster);
     data::describe(&mut report, &cluster, &tools(args, &source)?);
