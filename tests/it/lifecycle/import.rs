@@ -53,12 +53,15 @@ pub(super) fn a_compose_file_runs(cluster: &Cluster) {
     let file = project.join("compose.yaml").display().to_string();
     assert!(cluster.ok(&["import", &file]).contains("ulimits is not supported"));
     assert_eq!(cluster.object("namespace", "shop"), Value::Null);
-    cluster.ok(&["import", &file, "--apply"]);
+    let held = String::from_utf8(cluster.run(&["import", &file, "--apply"]).stdout).unwrap();
+    assert!(held.contains("Deployment shop/web: start it with `balsa start -n shop`"), "{held}");
+    cluster.ok(&["start", "-n", "shop"]);
     cluster.eventually_prints("logs -n shop deployment/client", "got the page");
 
     let changed = COMPOSE.replace("[WORD=got]", "[OTHER=x]").replace(":ro\"]", ":ro\", more:/more]");
     std::fs::write(&file, changed).unwrap();
-    cluster.ok(&["import", &file, "--apply"]);
+    assert!(cluster.ok(&["import", &file]).contains("it would start on the claim more"));
+    cluster.ok(&["import", &file, "--apply", "--empty-volumes"]);
     assert_eq!(cluster.words("get -n shop secret client-env -o jsonpath={.data}").unwrap(), r#"{"OTHER":"eA=="}"#);
     assert_eq!(cluster.words("get -n shop deployment web -o jsonpath={.spec.strategy.type}").unwrap(), "Recreate");
 

@@ -105,7 +105,7 @@ pub(super) fn volumes_get_the_files_of_the_image_and_of_copies(cluster: &Cluster
     let path = |name: &str| project.path().join(name).display().to_string();
     sh(project.path(), &format!("{IMAGE_FILES} mkdir up; echo copied > up/file; echo \"$0\" > compose.yaml"), SITE);
     cluster.dev(&["load", &path("image.tar")]);
-    let report = cluster.ok(&["import", &path(""), "--apply", "--timeout", "2m"]);
+    let report = cluster.ok(&["import", &path(""), "--apply", "--empty-volumes", "--timeout", "2m"]);
     assert!(report.contains("app-state starts empty; its data is in /state of the container site-app-1"), "{report}");
     cluster.eventually_prints("logs -n site job/app", "1234 50 1234 shipped copied");
 

@@ -4,7 +4,7 @@ use crate::report::Report;
 use cli_support::text::quote;
 use inventory::Inventory;
 use inventory::volume::{Location, Volume};
-use objects::views::{PersistentVolume, PersistentVolumeClaim};
+use objects::views::PersistentVolume;
 use objects::{Value, ValueExt, json};
 
 /// The CSI drivers whose storage is outside the cluster's nodes.
@@ -112,8 +112,7 @@ pub(crate) fn describe(report: &mut Report, cluster: &Inventory, tools: &Tools) 
             }
             continue;
         }
-        let present = cluster.get("PersistentVolumeClaim", &volume.namespace, &volume.claim);
-        let is_bound = present.is_some_and(|claim| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty());
+        let is_bound = crate::empty_claims::is_bound(volume, cluster);
         report.data_not_copied.push(line(volume, report.project_namespace.is_some(), is_bound));
         report.copy_commands.extend(command(volume, tools));
     }

@@ -9,6 +9,7 @@ mod classes;
 mod classify;
 mod clean;
 mod data;
+mod empty_claims;
 mod image_volumes;
 mod ingress;
 mod manifests;
@@ -53,6 +54,9 @@ pub struct Args {
     /// Hold the workloads that are created or changed until `balsa start`, so that their data can be copied first.
     #[arg(long)]
     stopped: bool,
+    /// Start workloads on empty claims, although their data in the source has not been copied.
+    #[arg(long, conflicts_with = "stopped")]
+    empty_volumes: bool,
     #[command(flatten)]
     waiting: readiness::Waiting,
     /// Do not check the objects against a Balsa cluster. The report then misses unsupported fields.
@@ -159,6 +163,9 @@ async fn load_referents(rest: &Rest, report: &Report, cluster: &mut Inventory) {
     let mut lists = BTreeSet::new();
     for (entry, object) in report.entries.iter().filter_map(|entry| Some((entry, entry.object.as_ref()?))) {
         lists.extend(requirements::referents(object).into_iter().map(|one| (one.kind, one.namespace)));
+        if inventory::pods::spec(object).is_some() && !report.volumes.is_empty() {
+            lists.insert((&entry.kind, entry.namespace.clone()));
+        }
         match entry.kind.as_str() {
             "NetworkPolicy" => {
                 lists.extend(["Deployment", "StatefulSet", "DaemonSet"].map(|kind| (kind, String::new())))
@@ -202,6 +209,9 @@ async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
         protect_deployed(&mut report, &cluster);
         target::check(&target.rest, &cluster, &mut report).await?;
         image_volumes::protect(&mut report, &cluster);
+        if !args.stopped && !args.empty_volumes {
+            report.held_namespaces = empty_claims::guard(&mut report, &cluster);
+        }
     }
     requirements::check(&mut report, &cluster);
     data::describe(&mut report, &cluster, &tools(args, &source)?);

@@ -7,7 +7,7 @@ use inventory::entry::{Action, Category, Entry, Outcome};
 use inventory::volume::Volume;
 use objects::Value;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 const HEADINGS: [(Category, &str); 8] = [
@@ -35,6 +35,9 @@ pub(crate) struct Report {
     /// What does not work after `--apply`. `None` if that was not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) findings: Option<Vec<Finding>>,
+    /// The namespaces whose new workloads wait for their data, even without `--stopped`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) held_namespaces: BTreeSet<String>,
     #[serde(skip)]
     pub(crate) volumes: Vec<Volume>,
     #[serde(skip)]

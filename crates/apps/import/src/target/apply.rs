@@ -25,6 +25,7 @@ struct Applier<'a> {
     settings: &'a Settings<'a>,
     writer: Writer<'a>,
     volumes: &'a [Volume],
+    held_namespaces: &'a BTreeSet<String>,
     /// The claims that have their directory's files.
     copied: BTreeSet<&'a str>,
     /// Pods would now start without a policy or a webhook that they had in the source.
@@ -58,7 +59,8 @@ impl Applier<'_> {
         }
         let is_stopped = self.settings.is_stopped
             || entry.replaces.iter().any(hold::is_held)
-            || (self.is_unguarded && entry.action == Some(Action::Create));
+            || (entry.action == Some(Action::Create)
+                && (self.is_unguarded || self.held_namespaces.contains(&entry.namespace)));
         let (outcome, is_pending) = self.writer.write(object, is_stopped && !entry.is_server).await?;
         Ok((
             if outcome == Outcome::Created && !entry.replaces.is_empty() { Outcome::Updated } else { outcome },
@@ -75,7 +77,9 @@ impl Applier<'_> {
 
 pub(crate) async fn apply(rest: &Rest, report: &mut Report, settings: &Settings<'_>) {
     let (writer, volumes) = (Writer::new(rest, &report.entries), report.volumes.as_slice());
-    let mut applier = Applier { rest, settings, writer, volumes, copied: BTreeSet::new(), is_unguarded: false };
+    let held_namespaces = &report.held_namespaces;
+    let mut applier =
+        Applier { rest, settings, writer, volumes, held_namespaces, copied: BTreeSet::new(), is_unguarded: false };
     let failed = |error: anyhow::Error| Outcome::Failed(format!("{error:#}"));
     let (mut pending, mut servers, mut are_servers_ready) = (Vec::new(), Vec::new(), true);
     let progress = Progress::start("Creating the objects");
