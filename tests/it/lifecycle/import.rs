@@ -53,8 +53,8 @@ pub(super) fn a_compose_file_runs(cluster: &Cluster) {
     let file = project.join("compose.yaml").display().to_string();
     assert!(cluster.ok(&["import", &file]).contains("ulimits is not supported"));
     assert_eq!(cluster.object("namespace", "shop"), Value::Null);
-    let held = String::from_utf8(cluster.run(&["import", &file, "--apply"]).stdout).unwrap();
-    assert!(held.contains("Deployment shop/web: start it with `balsa start -n shop`"), "{held}");
+    assert!(super::failure(cluster, &["import", &file, "--apply"]).contains("the new workloads of shop are held"));
+    assert_eq!(cluster.json(&["get", "pods", "-n", "shop"])["items"], json!([]));
     cluster.ok(&["start", "-n", "shop"]);
     cluster.eventually_prints("logs -n shop deployment/client", "got the page");
 
@@ -67,6 +67,12 @@ pub(super) fn a_compose_file_runs(cluster: &Cluster) {
 
     std::fs::write(&file, COMPOSE.replace("  web:", "  site:")).unwrap();
     assert!(cluster.ok(&["import", &file]).contains("kubectl delete -n shop services/web"));
+
+    let crashing =
+        "{name: crashes, services: {app: {image: 'registry.local/busybox:1', command: 'false', restart: always}}}";
+    std::fs::write(&file, crashing).unwrap();
+    assert!(super::failure(cluster, &["import", &file, "--apply", "--timeout", "8"]).contains("did not become ready"));
+    cluster.words("delete namespace crashes --wait=false").unwrap();
 }
 
 pub(super) fn a_cluster_is_copied_with_its_owners(target: &Cluster) {

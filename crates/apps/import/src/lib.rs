@@ -260,10 +260,7 @@ async fn import(args: &Args) -> Result<()> {
         Format::Text => eprintln!("Nothing was changed. Pass --apply to create the objects."),
     }
     ensure!(!is_empty, "nothing in {} can be imported", args.source.display());
-    match report.entries.iter().filter(|entry| matches!(entry.outcome, Some(Outcome::Failed(_)))).count() {
-        0 => Ok(()),
-        n => bail!("{n} objects were not imported; correct the causes and run the command again"),
-    }
+    if args.apply { report.verdict() } else { Ok(()) }
 }
 
 pub fn run(args: &Args) -> Result<()> {

@@ -35,6 +35,18 @@ pub(crate) struct Finding {
     name: String,
     state: State,
     cause: String,
+    #[serde(skip)]
+    is_held: bool,
+}
+
+/// Fails if something does not work. What is held is not meant to work yet, nor what depends on it.
+pub(crate) fn verdict(findings: &[Finding]) -> anyhow::Result<()> {
+    let has_held = findings.iter().any(|finding| finding.is_held);
+    let is_bad = |finding: &&Finding| finding.state == State::Failed || (finding.state == State::Waiting && !has_held);
+    match findings.iter().filter(is_bad).count() {
+        0 => Ok(()),
+        n => anyhow::bail!("{n} of the objects did not become ready; correct the causes, or pass a longer --timeout"),
+    }
 }
 
 impl Finding {
@@ -65,7 +77,8 @@ fn findings(objects: &[&Value], cluster: &Inventory) -> Vec<Finding> {
             None if cluster.knows(kind, namespace) => (State::Failed, "it is not in the target".into()),
             None => (State::Waiting, "it could not be read".into()),
         };
-        Some(Finding { kind: kind.into(), namespace: namespace.into(), name: name.into(), state, cause })
+        let is_held = cluster.get(kind, namespace, name).is_some_and(inventory::hold::is_held);
+        Some(Finding { kind: kind.into(), namespace: namespace.into(), name: name.into(), state, cause, is_held })
     };
     objects.iter().filter_map(finding).collect()
 }

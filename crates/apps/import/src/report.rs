@@ -2,6 +2,7 @@
 
 use crate::readiness::{self, Finding};
 use crate::requirements::addresses::Addresses;
+use anyhow::{Result, ensure};
 use cli_support::text::printable;
 use inventory::entry::{Action, Category, Entry, Outcome};
 use inventory::volume::Volume;
@@ -113,6 +114,24 @@ impl Report {
             }
         }
         text.trim_end().into()
+    }
+
+    /// Fails unless `--apply` has imported everything, and all of it works or was held on request.
+    pub(crate) fn verdict(&self) -> Result<()> {
+        let n_failed = self.entries.iter().filter(|entry| matches!(entry.outcome, Some(Outcome::Failed(_)))).count();
+        ensure!(n_failed == 0, "{n_failed} objects were not imported; correct the causes and run the command again");
+        ensure!(
+            self.held_namespaces.is_empty(),
+            "the new workloads of {} are held, because data is still in the source. Run the copy commands above, \
+             or only `balsa start` to start on empty volumes",
+            printable(&Vec::from_iter(self.held_namespaces.iter().map(String::as_str)).join(", "))
+        );
+        let n_left_out = self.entries.iter().filter(|entry| entry.category == Category::Unsupported).count();
+        ensure!(
+            n_left_out == 0,
+            "the import has left out {n_left_out} of the entries; see \"Unsupported\" in the report"
+        );
+        readiness::verdict(self.findings.as_deref().unwrap_or_default())
     }
 
     /// The result of `--apply`.

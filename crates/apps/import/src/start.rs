@@ -81,16 +81,18 @@ async fn start(args: &Args) -> Result<()> {
             Err(error) => println!("{}", printable(&format!("Failed: {subject}: {error:#}"))),
         }
     }
+    let mut findings = Vec::new();
     if held.is_empty() {
         println!("No workload is stopped.");
     } else if !args.waiting.no_wait {
-        println!("{}", readiness::text(&readiness::wait(&rest, &started, &args.waiting).await));
+        findings = readiness::wait(&rest, &started, &args.waiting).await;
+        println!("{}", readiness::text(&findings));
     }
     ensure!(
         started.len() == held.len(),
         "some workloads were not started; correct the causes and run the command again"
     );
-    Ok(())
+    readiness::verdict(&findings)
 }
 
 pub fn run(args: &Args) -> Result<()> {
