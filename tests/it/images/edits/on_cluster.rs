@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, binary};
 use crate::images::{address, page, reconfigure, run};
 use crate::monitoring::Running;
 use crate::workloads::cluster;
-use generators::edits::{Entrance, Outcome, Project, Run, World};
+use generators::edits::{Entrance, Event, Outcome, Project, Run, World};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use testkit::eventually;
 
-const KINDS: &str = "ingresses,services,deployments,daemonsets,jobs,networkpolicies,persistentvolumeclaims";
+const KINDS: &str = "ingresses,services,deployments,daemonsets,jobs,cronjobs,networkpolicies,persistentvolumeclaims";
 
 pub(super) struct OnCluster {
     _registry: Running,
@@ -73,6 +73,43 @@ impl OnCluster {
     fn items(&self, project: &str, kinds: &str) -> Vec<Value> {
         let mut list: Value = self.cluster.kubectl(&["-n", project, "get", kinds, "-o", "json"], "").parse().unwrap();
         serde_json::from_value(list["items"].take()).unwrap()
+    }
+
+    fn app(&self, project: &str, words: &[&str]) -> Result<String, String> {
+        run(Command::new(binary())
+            .args(["app", words[0], "-n", project, "--dir"])
+            .arg(&self.cluster.dir)
+            .args(&words[1..]))
+    }
+
+    fn running_pod(&self, project: &str, service: &str) -> Value {
+        let is_own = |pod: &Value| {
+            pod["spec"]["containers"][0]["name"] == service.replace('_', "-") && pod["status"]["phase"] == "Running"
+        };
+        self.items(project, "pods").into_iter().find(is_own).unwrap()
+    }
+
+    fn move_volume(&self, project: &str, volume: &str) {
+        let mounts_it =
+            |pod: &Value| pod["spec"]["volumes"].to_string().contains(&format!("\"claimName\":\"{volume}\""));
+        let pod = self
+            .items(project, "pods")
+            .into_iter()
+            .find(|pod| mounts_it(pod) && pod["status"]["phase"] == "Running")
+            .unwrap();
+        let target = if pod["spec"]["nodeName"] == "worker-1" { "worker-2" } else { "worker-1" };
+        self.cluster.ok(&["volume", "move", &format!("{project}/{volume}"), "--to", target]);
+    }
+
+    /// Waits until every Deployment is available, and has been for long enough to get traffic.
+    fn wait_for_services(&self) {
+        let is_available = |one: &Value| one["status"]["availableReplicas"] == 1 && one["status"]["replicas"] == 1;
+        for _ in 0..2 {
+            std::thread::sleep(Duration::from_secs(3));
+            eventually("the services", || {
+                ["shop", "blog"].iter().flat_map(|name| self.items(name, "deployments")).all(|one| is_available(&one))
+            });
+        }
     }
 
     /// Every node serves the hosts, and without a pool also the ports.
@@ -150,9 +187,10 @@ impl World for OnCluster {
     }
 
     fn stop(&mut self, project: &str, service: &str) {
+        let service = service.replace('_', "-");
         for (kind, patch) in [("deployment", r#"{"spec": {"replicas": 0}}"#), ("job", r#"{"spec": {"suspend": true}}"#)]
         {
-            _ = self.cluster.try_kubectl(&["-n", project, "patch", kind, service, "-p", patch], "");
+            _ = self.cluster.try_kubectl(&["-n", project, "patch", kind, &service, "-p", patch], "");
         }
         let is_own =
             |pod: &Value| pod["spec"]["containers"][0]["name"] == service && pod["status"]["phase"] == "Running";
@@ -164,12 +202,43 @@ impl World for OnCluster {
     }
 
     fn reaches(&mut self, project: &str, from: &str, (to, port): (&str, u16)) -> bool {
-        let (script, dir) =
-            (format!("/busybox timeout 2 /busybox wget -qO- http://{to}:{port}"), self.cluster.dir.to_str().unwrap());
-        run(Command::new(binary())
-            .args(["app", "exec", "-n", project, "--dir", dir, from, "--"])
-            .args(script.split(' ')))
-        .is_ok()
+        let script = format!("exec {from} -- /busybox timeout 2 /busybox wget -qO- http://{to}:{port}");
+        self.app(project, &Vec::from_iter(script.split(' '))).is_ok()
+    }
+
+    fn reaches_project(&mut self, project: &str, from: &str, other: &str, (to, port): (&str, u16)) -> bool {
+        let pod = self.running_pod(other, to);
+        self.reaches(project, from, (pod["status"]["podIP"].as_str().unwrap(), port))
+    }
+
+    fn run_task(&mut self, project: &str, service: &str) -> String {
+        self.app(project, &["run", service]).unwrap_or_else(|output| output)
+    }
+
+    fn roll_back(&mut self, project: &str) -> Outcome {
+        let result = self.app(project, &["rollback", "--verbose"]);
+        Outcome { has_succeeded: result.is_ok(), output: result.unwrap_or_else(|output| output), ..Outcome::default() }
+    }
+
+    fn disturb(&mut self, project: &str, event: &Event) {
+        match event {
+            Event::Eviction(service) => {
+                let pod = self.running_pod(project, service);
+                let name = pod["metadata"]["name"].as_str().unwrap();
+                let patch = r#"{"status": {"phase": "Failed", "reason": "Evicted"}}"#;
+                self.cluster.kubectl(&["-n", project, "patch", "pod", name, "--subresource=status", "-p", patch], "");
+            }
+            Event::Move(volume) if self.has_pool => self.move_volume(project, volume),
+            // The cluster has one node.
+            Event::Move(_) => return,
+            Event::LostHost(service) => {
+                let pod = self.running_pod(project, service);
+                let node = pod["spec"]["nodeName"].as_str().unwrap();
+                self.cluster.dev(&["crash", node]);
+                self.cluster.dev(&["start", node]);
+            }
+        }
+        self.wait_for_services();
     }
 
     fn running(&mut self, project: &str) -> BTreeSet<String> {
@@ -192,6 +261,10 @@ impl World for OnCluster {
             let spec = if object["kind"] == "PersistentVolumeClaim" { &Value::Null } else { &object["spec"] };
             (subject, format!("{} {spec}", object["metadata"]["uid"]))
         };
-        self.items(project, KINDS).into_iter().map(describe).collect()
+        // The runs of a task belong to its CronJob. A deletion can outlast the killed command that began it.
+        let is_own =
+            |one: &Value| ["ownerReferences", "deletionTimestamp"].iter().all(|key| one["metadata"][key].is_null());
+        let own = self.items(project, KINDS).into_iter().filter(is_own);
+        own.map(describe).collect()
     }
 }

@@ -4,7 +4,7 @@ use super::{REGISTRY_PORT, start_registry, within, write_project, write_stock_im
 use crate::images::docker::Engine;
 use crate::images::run;
 use crate::monitoring::Running;
-use generators::edits::{Entrance, Outcome, Project, Run, World};
+use generators::edits::{Entrance, Event, Outcome, Project, Run, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -56,6 +56,22 @@ impl World for OnDocker {
     fn reaches(&mut self, project: &str, from: &str, (to, port): (&str, u16)) -> bool {
         self.compose(project, &format!("exec -T {from} /busybox timeout 2 /busybox wget -qO- http://{to}:{port}"))
             .is_ok()
+    }
+
+    fn reaches_project(&mut self, _: &str, _: &str, _: &str, _: (&str, u16)) -> bool {
+        unreachable!("Docker has no name for a service of another project")
+    }
+
+    fn run_task(&mut self, _: &str, _: &str) -> String {
+        unreachable!("Docker has no schedules")
+    }
+
+    fn roll_back(&mut self, _: &str) -> Outcome {
+        unreachable!("Docker has no releases")
+    }
+
+    fn disturb(&mut self, _: &str, _: &Event) {
+        unreachable!("Docker has one host")
     }
 
     fn running(&mut self, project: &str) -> BTreeSet<String> {

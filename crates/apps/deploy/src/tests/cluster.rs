@@ -288,7 +288,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn page_of(&self, pod: &Value) -> Option<String> {
+    pub(super) fn page_of(&self, pod: &Value) -> Option<String> {
         let (variables, claim) = (
             self.variables(pod)?,
             Cluster::volume_at(pod, "/data").map(|volume| volume.text("persistentVolumeClaim.claimName")),
@@ -297,8 +297,13 @@ impl Cluster {
             .and_then(|claim| self.get("PersistentVolumeClaim", namespace(pod), claim))
             .map_or("", |claim| claim.text("metadata.uid"));
         let (version, argument) = (&self.images[container(pod).text("image")], container(pod)["args"][0].as_str()?);
+        let stored = variables
+            .get("STORED")
+            .filter(|value| !value.is_empty())
+            .map(|value| format!("-{value}"))
+            .unwrap_or_default();
         Some(format!(
-            "{} {version} {argument} {} {}|{token}",
+            "{} {version} {argument} {}{stored} {}|{token}",
             variables["ID"],
             variables["VALUE"],
             self.mounted_file(pod).unwrap_or_default()
@@ -310,7 +315,7 @@ impl Cluster {
     }
 
     /// `from` is `None` for a client outside the cluster, which comes through a published port.
-    fn admits(&self, pod: &Value, from: Option<&Value>, port: i64) -> bool {
+    pub(super) fn admits(&self, pod: &Value, from: Option<&Value>, port: i64) -> bool {
         let mut policies = self
             .all("NetworkPolicy", namespace(pod))
             .filter(|policy| pods::selects(policy.at("spec.podSelector"), pod))
@@ -366,7 +371,11 @@ impl Cluster {
     /// Whether every ready pod of `from` reaches every ready pod of `to`. `None` if one of them has none.
     pub(super) fn reaches(&self, within: &str, from: &str, to: &str) -> Option<bool> {
         let [from, to] = [from, to].map(|name| {
-            Vec::from_iter(self.get("Service", within, name).into_iter().flat_map(|service| self.selected(service)))
+            Vec::from_iter(
+                self.get("Service", within, &compose::label(name))
+                    .into_iter()
+                    .flat_map(|service| self.selected(service)),
+            )
         });
         let is_open = |pod: &&Value| {
             self.listens_on(pod).is_none_or(|port| from.iter().all(|client| self.admits(pod, Some(client), port)))

@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::kind::Kind;
 use crate::object::{self, kind};
-use crate::plan::{Effect, Plan, Step};
+use crate::plan::{Effect, Plan, Step, Write};
 use generators::edits::{Sequence, Setting};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -31,9 +31,7 @@ fn check(seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn a_sample_of_sequences_leaves_no_project_worse() {
-    // Each of these has found a fault.
-    let earlier = [191, 201, 293, 312, 333, 365, 477].map(|n| 11_652_670_243_000 + n);
-    check((0..15).chain(earlier));
+    check(0..22);
 }
 
 /// `BALSA_SEED` repeats a run, and `BALSA_SEQUENCES` sets its length.
@@ -71,5 +69,31 @@ fn planted_faults_are_found() {
     ];
     for (name, tamper) in faults {
         assert!((0..20).any(|seed| run(seed, tamper).is_err()), "not found: {name}");
+    }
+}
+
+#[test]
+fn planted_faults_of_tasks_shared_volumes_and_isolation_are_found() {
+    type Fault = (&'static str, fn(&mut Plan));
+    let faults: [Fault; 3] = [
+        ("the task ", |plan| {
+            plan.steps.retain(
+                |step| !matches!(step, Step::Write(write) if object::is_task(&write.object) && !write.is_new()),
+            );
+        }),
+        ("meanwhile, ", |plan| {
+            for step in &mut plan.steps {
+                let Step::Write(Write { object, .. }) = step else { continue };
+                if kind(object) == Kind::Deployment && !object::claims(object).is_empty() {
+                    object["spec"]["strategy"] = objects::json!({"type": "Recreate"});
+                }
+            }
+        }),
+        (" of blog reaches ", |plan| {
+            plan.steps.retain(|step| !matches!(step, Step::Write(write) if kind(&write.object) == Kind::NetworkPolicy));
+        }),
+    ];
+    for (symptom, tamper) in faults {
+        assert!((0..60).any(|seed| run(seed, tamper).is_err_and(|why| why.contains(symptom))), "not found: {symptom}");
     }
 }

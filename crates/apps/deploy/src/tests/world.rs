@@ -1,23 +1,25 @@
 //! Runs the pure stages of a deploy against the model of a cluster, in the order of `command` and `transaction`.
 
 use super::cluster::Cluster;
-use crate::args::Allowed;
+use crate::app::releases;
+use crate::args::{Allowed, Args};
 use crate::baseline::{self, RollbackTarget};
-use crate::hosts::{self, Ca};
+use crate::hosts::Ca;
 use crate::kind::Kind;
 use crate::object::{self, LiveState, kind, subject};
 use crate::origin::Origin;
-use crate::plan::{Plan, Step};
+use crate::plan::{Mode, Plan, Step};
 use crate::ports::{self, Pool};
 use crate::release::{Action, History, Release, ReleaseSpec, ReleaseState};
-use crate::request::{Known, Request};
+use crate::render::DesiredState;
+use crate::request::{Files, Known, Request};
 use crate::rollback::{Failure, Rollback};
 use crate::transaction::PlannedRelease;
-use crate::variables::Assignment;
 use anyhow::{Context, Result, bail, ensure};
-use compose::Options;
+use clap::{Args as _, FromArgMatches};
 use compose::images::Resolved;
-use generators::edits::{self, Entrance, Outcome, Project, Run};
+use compose::label;
+use generators::edits::{self, Entrance, Event, Outcome, Project, Run};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -50,10 +52,6 @@ fn name_of(repository: &str, content: &str) -> String {
 }
 
 impl Command<'_> {
-    fn values<'a>(&'a self, flag: &'a str) -> impl Iterator<Item = &'a str> {
-        self.run.flags.iter().filter_map(move |one| one.strip_prefix(flag)?.strip_prefix('='))
-    }
-
     fn has(&self, flag: &str) -> bool {
         self.run.flags.iter().any(|one| one == flag)
     }
@@ -82,29 +80,16 @@ impl World {
         History::of(LiveState { project, namespace: project, cluster: &self.cluster.inventory() }).unwrap()
     }
 
-    fn request(&self, command: &Command) -> Result<Request> {
-        let assignments =
-            command.values("--env").map(|text| Assignment::parse(text, |_| None)).collect::<Result<Vec<_>>>()?;
-        let overrides = assignments.iter().map(|one| (one.name.to_string(), one.value.clone())).collect();
-        let source = compose::Source { path: self.path(command.project), overrides, ..Default::default() };
-        let model = compose::Located::of(&source)?.load()?;
-        let mut options = Options::default();
-        let names = Vec::from_iter(command.run.flags.iter().filter(|word| !word.starts_with('-')).cloned());
-        let [added, removed] =
-            ["--host", "--remove-host"].map(|flag| command.values(flag).map(|host| host.parse().unwrap()).collect());
-        Ok(Request {
-            selected: model.select(&names, &mut options)?,
-            is_partial: !names.is_empty(),
-            assignments,
-            hosts: hosts::Changes { added, removed, removes_others: command.has("--no-host") },
-            health_flags: command.values("--health-path").map(String::from).collect(),
-            origin: self.origin.clone(),
-            setup: Default::default(),
-            dropped: Vec::new(),
-            names_namespace: false,
-            model,
-            options,
-        })
+    fn request(&self, command: &Command, history: &History) -> Result<Request> {
+        let path = self.path(command.project);
+        let words = ["deploy".into(), path.display().to_string()].into_iter().chain(command.run.flags.clone());
+        let args =
+            Args::from_arg_matches(&Args::augment_args(clap::Command::new("deploy")).try_get_matches_from(words)?)?;
+        let source = compose::Source { path, ..Default::default() };
+        let environment = crate::environment::select(&compose::Located::of(&source)?, args.environment.as_deref())?;
+        let source = environment.as_ref().map_or(source, |environment| environment.source.clone());
+        let files = Files { source, environment, services: args.services.clone() };
+        Ok(Request { origin: self.origin.clone(), ..Request::read(&args, &files, command.project, history)? })
     }
 
     fn images(&mut self, request: &Request) -> Result<BTreeMap<String, Resolved>> {
@@ -130,7 +115,7 @@ impl World {
     }
 
     fn prepare(&mut self, command: &Command, live: LiveState, history: &History) -> Result<PlannedRelease> {
-        let request = self.request(command)?;
+        let request = self.request(command, history)?;
         let (services, mut directories) = (self.images(&request)?, BTreeMap::new());
         let draft = request.render(&Known { services: &services, directories: &directories }, history, live)?;
         for (written, path) in draft.large_directories {
@@ -219,6 +204,29 @@ impl World {
         bail!("{}", rollback.report(failed).join("\n"))
     }
 
+    /// `balsa app rollback`.
+    fn restore(&mut self, project: &str) -> Result<()> {
+        let history = self.history(project);
+        let live = LiveState { project, namespace: project, cluster: &self.cluster.inventory() };
+        let target = releases::target(&history, None)?;
+        let contents =
+            releases::with_current_hosts(&target.contents, crate::hosts::remembered(live, &history), &[], live)?;
+        let lasting_jobs = &baseline::restorable_jobs(&contents, live);
+        let wanted = DesiredState { contents, ..DesiredState::default() };
+        let mut plan = Plan::of(&wanted, live, Mode::Restore { lasting_jobs }, Ca::Absent);
+        ensure!(plan.obstacles.is_empty(), "{:?}", plan.obstacles);
+        (self.tamper)(&mut plan);
+        plan.steps.iter().try_for_each(|step| self.cluster.perform(step)).map_err(anyhow::Error::msg)?;
+        self.save(
+            project,
+            history.next_number(),
+            Action::Rollback(target.number),
+            ReleaseState::Succeeded,
+            &wanted.contents,
+        );
+        Ok(())
+    }
+
     fn release(&mut self, command: &mut Command) -> Result<()> {
         let (project, before) = (command.project, self.cluster.inventory());
         let (live, history) = (LiveState { project, namespace: project, cluster: &before }, self.history(project));
@@ -287,7 +295,7 @@ impl edits::World for World {
         for (kind, field, value) in [("Deployment", "spec.replicas", json!(0)), ("Job", "spec.suspend", json!(true))] {
             self.cluster
                 .objects
-                .get_mut(&format!("{kind} {project}/{service}"))
+                .get_mut(&format!("{kind} {project}/{}", label(service)))
                 .into_iter()
                 .for_each(|workload| workload.set(field, value.clone()));
         }
@@ -300,6 +308,46 @@ impl edits::World for World {
 
     fn reaches(&mut self, project: &str, from: &str, (to, _): (&str, u16)) -> bool {
         self.cluster.reaches(project, from, to) == Some(true)
+    }
+
+    fn reaches_project(&mut self, _: &str, _: &str, other: &str, (to, port): (&str, u16)) -> bool {
+        let mut pods = self.cluster.all("Pod", other).filter(|pod| pod.label(compose::NAME) == Some(&label(to)));
+        pods.any(|pod| object::is_running(pod) && self.cluster.admits(pod, None, port.into()))
+    }
+
+    fn run_task(&mut self, project: &str, service: &str) -> String {
+        let task = self.cluster.get("CronJob", project, &label(service)).unwrap();
+        let mut pod = object::template(task).to_value();
+        pod.set("metadata.namespace", project);
+        self.cluster.page_of(&pod).unwrap_or_default().replace('|', "")
+    }
+
+    fn roll_back(&mut self, project: &str) -> Outcome {
+        let result = self.restore(project);
+        Outcome { has_succeeded: result.is_ok(), output: format!("{result:?}"), ..Outcome::default() }
+    }
+
+    fn disturb(&mut self, project: &str, event: &Event) {
+        let objects = &mut self.cluster.objects;
+        match event {
+            Event::Eviction(service) => {
+                let is_own = |pod: &&mut Value| {
+                    pod["kind"] == "Pod"
+                        && pod["metadata"]["namespace"] == project
+                        && pod.label(compose::NAME) == Some(&label(service))
+                };
+                for pod in objects.values_mut().filter(is_own) {
+                    pod["status"] = json!({"phase": "Failed", "reason": "Evicted"});
+                    pod["owner"] = Value::Null;
+                }
+            }
+            Event::Move(volume) => {
+                let claim = objects.get_mut(&format!("PersistentVolumeClaim {project}/{volume}")).unwrap();
+                claim.object("metadata.annotations").insert(objects::storage::SELECTED_NODE.into(), "other".into());
+            }
+            Event::LostHost(_) => objects.retain(|_, one| one["kind"] != "Pod" || inventory::pods::has_finished(one)),
+        }
+        self.cluster.settle();
     }
 
     fn running(&mut self, project: &str) -> BTreeSet<String> {

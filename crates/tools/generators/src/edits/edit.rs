@@ -1,10 +1,10 @@
 //! The edits that a user makes to a project.
 
 use crate::edits::project::{Fault, Project, Role, STOCK_TAGS, Service};
-use crate::edits::sequence::Setting;
+use crate::edits::world::Setting;
 use stdx::Rng;
 
-const NAMES: [&str; 6] = ["admin", "api", "db", "shop", "web", "www"];
+const NAMES: [&str; 7] = ["admin", "api", "db", "my_db", "shop", "web", "www"];
 const VOLUMES: [&str; 3] = ["data", "files", "state"];
 const NETWORKS: [&[&str]; 4] = [&[], &["front"], &["back"], &["back", "front"]];
 const SERVICES_MAX: usize = 4;
@@ -54,7 +54,8 @@ impl Editor {
     }
 
     pub(crate) fn first_project(&mut self, name: &'static str) -> Project {
-        let mut project = Project { name, services: Default::default(), hosts: Default::default() };
+        let is_staging = name == "blog" && !self.setting.is_docker;
+        let mut project = Project { name, services: Default::default(), hosts: Default::default(), is_staging };
         let web = Service { published: self.free_port(&project), ..Service::new(self.next(), Role::Server) };
         project.hosts.insert(format!("{name}.test"), web.id);
         project.services.insert("web".into(), web);
@@ -84,8 +85,10 @@ impl Editor {
                 Some(format!("rename {old} to {new}"))
             }
             _ if project.services.len() < SERVICES_MAX => {
-                let (name, role) =
-                    (self.free_name(project)?, self.pick([Role::Server, Role::Server, Role::Worker, Role::Migration])?);
+                let roles = [Role::Server, Role::Server, Role::Worker, Role::Migration, Role::Script, Role::Task];
+                let name = self.free_name(project)?;
+                // `docker compose up --wait` fails if a container exits that nothing waits for.
+                let role = self.pick(roles.into_iter().take(if self.setting.is_docker { 4 } else { roles.len() }))?;
                 let published = if role == Role::Server { self.free_port(project) } else { None };
                 project.services.insert(name.clone(), Service { published, ..Service::new(self.next(), role) });
                 Some(format!("add the {role:?} {name}"))
@@ -138,7 +141,12 @@ impl Editor {
             project.services.values().filter(|other| other.role == Role::Server && other.id > id).map(|other| other.id),
         );
         let service = project.services.get_mut(&name)?;
-        let what = match self.rng.below(8) {
+        let what = match self.rng.below(10) {
+            8 | 9 => {
+                service.is_shared = self.rng.chance(3, 4);
+                service.volume = service.volume.take().or(volume);
+                format!("the volume {:?}, shared: {}", service.volume, service.is_shared)
+            }
             0 => {
                 service.volume = if volume.is_some() && self.rng.chance(2, 3) { volume } else { None };
                 format!("the volume {:?}", service.volume)
@@ -174,8 +182,11 @@ impl Editor {
     fn change_code(&mut self, project: &mut Project) -> Option<String> {
         let (name, fresh) = (self.pick(project.services.keys().cloned())?, self.next());
         let service = project.services.get_mut(&name)?;
-        let (field, what) =
-            if self.rng.chance(1, 2) { (&mut service.version, "source") } else { (&mut service.variable, "variable") };
+        let (field, what) = match self.rng.below(if self.setting.is_docker { 2 } else { 3 }) {
+            0 => (&mut service.version, "source"),
+            1 => (&mut service.variable, "variable"),
+            _ => (service.stored.insert(0), "stored variable"),
+        };
         *field = fresh;
         Some(format!("change the {what} of {name}"))
     }
@@ -203,8 +214,10 @@ impl Editor {
             let applies = match fault {
                 Fault::ListensAndCrashes | Fault::NeverListens | Fault::Unhealthy => service.role == Role::Server,
                 Fault::PortTaken => service.role == Role::Server && !self.setting.has_pool && !self.setting.is_docker,
-                Fault::FitsOnNoNode => !self.setting.is_docker,
                 Fault::BuildFails => service.stock_tag.is_none(),
+                // A task runs only later.
+                Fault::Crashes | Fault::MissingProgram | Fault::FitsOnNoNode if service.role == Role::Task => false,
+                Fault::FitsOnNoNode => !self.setting.is_docker,
                 _ => true,
             };
             if applies {

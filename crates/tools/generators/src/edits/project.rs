@@ -13,12 +13,13 @@ b=/busybox
 case $1 in
     crash) echo ImportError; exit 3 ;;
     migrate) exit 0 ;;
+    report) echo "$ID $($b cat /version) report $VALUE${STORED:+-$STORED} "; exit 0 ;;
     deaf | work) $b sleep 9999 & wait; exit ;;
 esac
 [ ! -d /data ] || [ -s /data/token ] || $b cat /proc/sys/kernel/random/uuid >/data/token
 [ ! -d /data ] || $b touch /data/started
 $b mkdir -p /www
-echo "$ID $($b cat /version) $1 $VALUE $($b cat /mounted/file 2>/dev/null)|$($b cat /data/token 2>/dev/null)" >/www/index.html
+echo "$ID $($b cat /version) $1 $VALUE${STORED:+-$STORED} $($b cat /mounted/file 2>/dev/null)|$($b cat /data/token 2>/dev/null)" >/www/index.html
 $b httpd -f -p "$PORT" -h /www &
 [ "$1" != listen-and-crash ] || { $b sleep 2; exit 3; }
 wait
@@ -47,6 +48,16 @@ pub enum Role {
     Worker,
     /// Every server waits until it has completed.
     Migration,
+    /// It has `restart: "no"`, and nothing waits for it.
+    Script,
+    /// It has a schedule that is not due during a test, and prints what a server has on its page.
+    Task,
+}
+
+impl Role {
+    pub fn keeps_running(self) -> bool {
+        matches!(self, Role::Server | Role::Worker)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -60,9 +71,13 @@ pub struct Service {
     pub version: u32,
     pub argument: &'static str,
     pub variable: u32,
+    /// A variable that only the cluster stores.
+    pub stored: Option<u32>,
     pub port: u16,
     pub published: Option<u16>,
     pub volume: Option<String>,
+    /// Whether two versions may use its named volume at once.
+    pub is_shared: bool,
     /// The version of the file in a mounted directory, and whether the directory is too large for a Secret.
     pub mounted: Option<(u32, bool)>,
     pub networks: BTreeSet<&'static str>,
@@ -70,6 +85,8 @@ pub struct Service {
     /// The `id` of another server.
     pub depends_on: Option<u32>,
     pub fault: Option<Fault>,
+    /// Only in the files of the deploy that renames it.
+    pub renamed_from: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -78,6 +95,8 @@ pub struct Project {
     pub services: BTreeMap<String, Service>,
     /// The `id` of the service behind each host.
     pub hosts: BTreeMap<String, u32>,
+    /// It is deployed as the environment `staging`. Any other settings would show on its pages.
+    pub is_staging: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,19 +132,31 @@ impl Service {
             version: 0,
             argument: "a",
             variable: 0,
+            stored: None,
             port: 8080,
             published: None,
             volume: None,
+            is_shared: false,
             mounted: None,
             networks: BTreeSet::new(),
             has_health_check: false,
             depends_on: None,
             fault: None,
+            renamed_from: None,
         }
     }
 
     pub fn has_data(&self) -> bool {
         self.volume.is_some() || self.stock_tag.is_some()
+    }
+
+    /// Whether it must stop before another version starts.
+    pub fn stops_first(&self) -> bool {
+        if self.volume.is_some() { !self.is_shared } else { self.has_data() }
+    }
+
+    pub fn has_anonymous_volume(&self) -> bool {
+        self.stock_tag.is_some() && self.volume.is_none()
     }
 
     pub fn context(&self) -> String {
@@ -140,7 +171,9 @@ impl Service {
     pub(crate) fn page(&self, stock: &BTreeMap<&str, u32>) -> String {
         let version = self.stock_tag.map_or(self.version, |tag| stock[tag]);
         let file = self.mounted.map(|(version, _)| version.to_string()).unwrap_or_default();
-        format!("{} {version} {} {} {file}", self.id, self.argument, self.variable)
+        let stored = self.stored.map(|value| format!("-{value}")).unwrap_or_default();
+        let argument = if self.role == Role::Task { "report" } else { self.argument };
+        format!("{} {version} {argument} {}{stored} {file}", self.id, self.variable)
     }
 
     fn command(&self) -> &str {
@@ -148,14 +181,15 @@ impl Service {
             (Some(Fault::Crashes), _) => "crash",
             (Some(Fault::ListensAndCrashes), _) => "listen-and-crash",
             (Some(Fault::NeverListens), _) => "deaf",
-            (_, Role::Migration) => "migrate",
+            (_, Role::Migration | Role::Script) => "migrate",
+            (_, Role::Task) => "report",
             (_, Role::Worker) => "work",
             (_, Role::Server) => self.argument,
         }
     }
 
     fn definition(&self, stock_image: &str) -> Value {
-        let environment = json!({"ID": self.id, "VALUE": self.variable, "PORT": self.port});
+        let environment = json!({"ID": format!("${{STAGE-}}{}", self.id), "VALUE": self.variable, "PORT": self.port});
         let mut keys = json!({"command": [self.command()], "environment": environment, "stop_grace_period": "1s"});
         match self.stock_tag {
             Some(tag) => {
@@ -168,10 +202,16 @@ impl Service {
         if !self.networks.is_empty() {
             keys["networks"] = json!(self.networks);
         }
-        if self.role == Role::Server {
-            keys["expose"] = json!([self.port]);
-            keys["ports"] = self.published.iter().map(|published| format!("{published}:{}", self.port)).collect();
+        match self.role {
+            Role::Server => {
+                keys["expose"] = json!([self.port]);
+                keys["ports"] = self.published.iter().map(|published| format!("{published}:{}", self.port)).collect();
+            }
+            Role::Script => keys["restart"] = "no".into(),
+            Role::Task => keys["x-balsa-schedule"] = "0 0 29 2 *".into(),
+            Role::Worker | Role::Migration => {}
         }
+        keys["x-balsa-renamed-from"] = json!(self.renamed_from);
         let check = |path: &str| json!({"test": ["CMD", "/busybox", "wget", "-qO", "/dev/null", format!("http://127.0.0.1:{}{path}", self.port)], "interval": "1s"});
         if self.has_health_check {
             keys["healthcheck"] = check("/");
@@ -230,7 +270,10 @@ impl Project {
         for (name, service) in &self.services {
             file["services"][name] = service.definition(stock_image);
             file["services"][name]["depends_on"] = self.dependencies(service);
-            service.volume.iter().for_each(|volume| file["volumes"][volume] = json!({}));
+            service
+                .volume
+                .iter()
+                .for_each(|volume| file["volumes"][volume] = json!({"x-balsa-shared": service.is_shared}));
             service.networks.iter().for_each(|network| file["networks"][network] = json!({}));
             let more = if service.fault == Some(Fault::BuildFails) { "COPY missing /\n" } else { "" };
             write_image(&directory.join(service.context()), &service.version.to_string(), more)?;
@@ -240,6 +283,11 @@ impl Project {
                 write(&mounted.join("file"), version.to_string())?;
                 write(&mounted.join("photo"), vec![0; if is_large { 1_000_000 } else { 1 }])?;
             }
+        }
+        if self.is_staging {
+            let production = json!({"namespace": format!("{}-live", self.name), "variables": {"STAGE": "production"}});
+            file["x-balsa-environments"] = json!({"production": production, "staging": {"namespace": self.name}});
+            write(&directory.join(".env"), "STAGE=local")?;
         }
         write(&directory.join("compose.yaml"), format!("{file:#}"))
     }

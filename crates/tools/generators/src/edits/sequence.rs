@@ -1,70 +1,11 @@
 //! Deploys each edit, and checks the result.
 
 use crate::edits::edit::Editor;
-use crate::edits::project::{Entrance, Project, Role, STOCK_TAGS};
+use crate::edits::project::{Role, STOCK_TAGS};
+use crate::edits::tracked::{Pages, Tracked, require};
+use crate::edits::world::{Event, Outcome, Run, Setting, World};
 use std::collections::{BTreeMap, BTreeSet};
 use stdx::Rng;
-
-#[derive(Clone, Copy, Default)]
-pub struct Setting {
-    pub has_pool: bool,
-    /// Docker Compose has no hosts, no rollback and no `--dry-run`. Only the results of working versions are checked.
-    pub is_docker: bool,
-}
-
-/// One run of `balsa deploy`.
-#[derive(Default)]
-pub struct Run {
-    pub flags: Vec<String>,
-    /// The version is broken, so the wait can be short.
-    pub is_broken: bool,
-    /// The command is killed after this share of its work, in percent.
-    pub killed_at: Option<u64>,
-    /// The world requests these while the command runs.
-    pub watched: Vec<Entrance>,
-}
-
-#[derive(Default)]
-pub struct Outcome {
-    pub has_succeeded: bool,
-    pub output: String,
-    /// What the watched entrances returned. `None` is a failed request.
-    pub seen: BTreeSet<(Entrance, Option<String>)>,
-}
-
-pub trait World {
-    /// Writes the project's files.
-    fn write(&mut self, project: &Project);
-    /// Moves a tag of the project's stock image.
-    fn push(&mut self, project: &str, tag: &str, version: u32);
-    fn deploy(&mut self, project: &str, run: &Run) -> Outcome;
-    /// As `docker compose stop` or `kubectl scale` does.
-    fn stop(&mut self, project: &str, service: &str);
-    fn page(&mut self, project: &str, entrance: &Entrance) -> Option<String>;
-    /// Whether a container of `from` gets the page of `to` by that name.
-    fn reaches(&mut self, project: &str, from: &str, to: (&str, u16)) -> bool;
-    /// The services that have a running container.
-    fn running(&mut self, project: &str) -> BTreeSet<String>;
-    /// For each object, as `KIND NAMESPACE/NAME`: a text that changes with it.
-    fn objects(&mut self, project: &str) -> BTreeMap<String, String>;
-}
-
-type Pages = BTreeMap<Entrance, Option<String>>;
-
-/// What is known of one project.
-struct Tracked {
-    files: Project,
-    /// Each version that was deployed, with the current one last.
-    deployed: Vec<Project>,
-    /// The service that each host leads to in the cluster.
-    hosts: BTreeMap<String, String>,
-    /// The version of each tag.
-    stock: BTreeMap<&'static str, u32>,
-    /// The token in each named volume, and in the anonymous volume of each service.
-    tokens: BTreeMap<String, String>,
-    /// A service whose broken version has run on its volume, and stays.
-    is_damaged: bool,
-}
 
 pub struct Sequence {
     editor: Editor,
@@ -72,170 +13,6 @@ pub struct Sequence {
     /// What was done so far.
     pub log: Vec<String>,
     pub n_deploys: usize,
-}
-
-macro_rules! require {
-    ($condition:expr, $($message:tt)*) => {
-        if !$condition {
-            return Err(format!($($message)*));
-        }
-    };
-}
-
-fn split(page: &str) -> (&str, &str) {
-    page.trim_end_matches('\n').split_once('|').unwrap_or((page, ""))
-}
-
-impl Tracked {
-    fn name(&self) -> &'static str {
-        self.files.name
-    }
-
-    fn pages(&self, world: &mut dyn World, setting: Setting) -> Pages {
-        let all =
-            self.deployed.last().into_iter().chain([&self.files]).flat_map(|project| project.entrances().into_keys());
-        let all =
-            BTreeSet::from_iter(all.filter(|entrance| !setting.is_docker || matches!(entrance, Entrance::Port(_))));
-        all.into_iter().map(|entrance| (entrance.clone(), world.page(self.name(), &entrance))).collect()
-    }
-
-    /// The flags for the hosts that change, and whether the deploy must be rejected without them.
-    fn host_flags(&self) -> (Vec<String>, bool) {
-        let mut flags = Vec::new();
-        for (entrance, service) in self.files.entrances() {
-            if let Entrance::Host(host) = entrance
-                && self.hosts.get(&host) != Some(service)
-            {
-                flags.push(format!("--host={host}={service}"));
-            }
-        }
-        flags.extend(
-            self.hosts
-                .keys()
-                .filter(|host| !self.files.hosts.contains_key(*host))
-                .map(|host| format!("--remove-host={host}")),
-        );
-        (flags, self.hosts.values().any(|service| !self.files.services.contains_key(service)))
-    }
-
-    /// The entrances that lead to a service without data in both versions, and have a page now.
-    fn stateless(&self, before: &Pages) -> Vec<Entrance> {
-        if self.is_damaged {
-            return Vec::new();
-        }
-        let Some(old) = self.deployed.last() else { return Vec::new() };
-        let (earlier, wanted) = (old.entrances(), self.files.entrances());
-        let is_stateless = |name: &&String| {
-            [old, &self.files].iter().all(|one| one.services.get(*name).is_none_or(|service| !service.has_data()))
-        };
-        let is_kept = |entrance: &&Entrance| match (earlier.get(entrance), wanted.get(entrance)) {
-            // A Service of another name has another address, or waits for the port.
-            (Some(a), Some(b)) => {
-                (a == b || matches!(entrance, Entrance::Host(_))) && [a, b].into_iter().all(is_stateless)
-            }
-            _ => false,
-        };
-        before
-            .iter()
-            .filter(|(_, page)| page.is_some())
-            .map(|(entrance, _)| entrance)
-            .filter(is_kept)
-            .cloned()
-            .collect()
-    }
-
-    /// Each stateless service serves its old or its new version.
-    fn check_seen(&self, seen: &BTreeSet<(Entrance, Option<String>)>, before: &Pages) -> Result<(), String> {
-        let wanted = self.files.entrances();
-        for (entrance, page) in seen {
-            // A host that moves leads to its old service's new version first.
-            let old_service =
-                self.deployed.last().and_then(|old| self.files.services.get(*old.entrances().get(entrance)?));
-            let new_pages = Vec::from_iter(
-                [&self.files.services[wanted[entrance]]]
-                    .into_iter()
-                    .chain(old_service)
-                    .map(|one| one.page(&self.stock)),
-            );
-            let is_new = page.as_deref().is_some_and(|page| new_pages.iter().any(|new| split(page).0 == new));
-            require!(
-                *page == before[entrance] || is_new,
-                "meanwhile, {entrance:?} returned {page:?}, and not {:?} or {new_pages:?}",
-                before[entrance]
-            );
-        }
-        Ok(())
-    }
-
-    fn check_success(&mut self, world: &mut dyn World, setting: Setting) -> Result<(), String> {
-        let (name, files) = (self.name(), self.files.clone());
-        // Docker gives a service a new anonymous volume once it has been without one.
-        let has_anonymous =
-            |key: &str| files.services.get(key).is_some_and(|one| one.stock_tag.is_some() && one.volume.is_none());
-        self.tokens.retain(|key, _| key.starts_with("volume ") || has_anonymous(key));
-        let entrances = files.entrances();
-        for (entrance, page) in self.pages(world, setting) {
-            let Some(service_name) = entrances.get(&entrance) else {
-                require!(page.is_none(), "{entrance:?} was removed, and still returns {page:?}");
-                continue;
-            };
-            let service = &files.services[*service_name];
-            let (text, token) = split(page.as_deref().unwrap_or("no page"));
-            require!(
-                text == service.page(&self.stock),
-                "{entrance:?} returns {text:?}, and not {:?}",
-                service.page(&self.stock)
-            );
-            require!(token.is_empty() != service.has_data(), "{service_name} has the token {token:?}");
-            if service.has_data() {
-                let key = service.volume.as_ref().map_or(service_name.to_string(), |volume| format!("volume {volume}"));
-                let known = self.tokens.entry(key.clone()).or_insert(token.into());
-                require!(known == token, "the data of {key} is lost");
-            }
-        }
-        let expected = BTreeSet::from_iter(
-            files.services.iter().filter(|(_, one)| one.role != Role::Migration).map(|(name, _)| name.clone()),
-        );
-        let running = world.running(name);
-        require!(running == expected, "{running:?} are running, and not {expected:?}");
-        let servers = Vec::from_iter(files.services.iter().filter(|(_, one)| one.role == Role::Server));
-        for [(from, a), (to, b)] in servers.array_windows().copied() {
-            let reaches = world.reaches(name, from, (to, b.port));
-            // A published port is open to all networks. Docker opens it only at the host's address.
-            let may_reach = a.shares_network(b) || (b.published.is_some() && !setting.is_docker);
-            require!(if reaches { may_reach } else { !a.shares_network(b) }, "{from} reaches {to}: {reaches}");
-        }
-        let hosts = entrances.iter().filter_map(|(entrance, service)| match entrance {
-            Entrance::Host(host) => Some((host.clone(), service.to_string())),
-            Entrance::Port(_) => None,
-        });
-        (self.hosts, self.is_damaged) = (hosts.collect(), false);
-        self.deployed.push(files);
-        Ok(())
-    }
-
-    /// Only a service whose new version may have run on its volume serves anything else, and the command names it.
-    fn check_failure(
-        &mut self,
-        world: &mut dyn World,
-        setting: Setting,
-        before: &Pages,
-        output: &str,
-    ) -> Result<(), String> {
-        let old = self.deployed.last().expect("the first deploy works");
-        let is_held = output.contains("has already run on its volume");
-        for (entrance, page) in self.pages(world, setting) {
-            let has_data = old.entrances().get(&entrance).is_some_and(|name| old.services[*name].has_data());
-            let was_stopped = before[&entrance].is_none() && old.entrances().contains_key(&entrance);
-            require!(
-                page == before[&entrance] || (has_data && (is_held || self.is_damaged)) || was_stopped,
-                "{entrance:?} returns {page:?}, and not {:?} as before",
-                before[&entrance]
-            );
-        }
-        self.is_damaged |= is_held;
-        Ok(())
-    }
 }
 
 /// Every object that has changed is named.
@@ -267,6 +44,7 @@ impl Sequence {
                 hosts: BTreeMap::new(),
                 stock,
                 tokens: BTreeMap::new(),
+                with_variable: BTreeSet::new(),
                 is_damaged: false,
             }
         });
@@ -281,7 +59,9 @@ impl Sequence {
 
     fn run(&mut self, index: usize, world: &mut dyn World, run: &Run) -> Outcome {
         let name = self.projects[index].name();
-        let outcome = world.deploy(name, run);
+        let environment = self.projects[index].files.is_staging.then(|| "--environment=staging".to_string());
+        let flags = run.flags.iter().cloned().chain(environment).collect();
+        let outcome = world.deploy(name, &Run { flags, watched: run.watched.clone(), ..*run });
         let killed = run.killed_at.map(|share| format!(", killed at {share} %")).unwrap_or_default();
         self.log.push(format!(
             "{name}: deploy {}{killed}: {}",
@@ -291,24 +71,54 @@ impl Sequence {
         outcome
     }
 
-    fn deploy(&mut self, index: usize, world: &mut dyn World, is_interrupted: bool) -> Result<(), String> {
-        let (setting, tracked) = (self.editor.setting, &self.projects[index]);
-        let (name, is_broken, (flags, needs_flags)) =
-            (tracked.name(), tracked.files.faults().next().is_some(), tracked.host_flags());
+    /// Checks that a deploy with these flags asks for `remedy`, and changes nothing.
+    fn expect_refusal(
+        &mut self,
+        index: usize,
+        world: &mut dyn World,
+        flags: Vec<String>,
+        remedy: &str,
+    ) -> Result<(), String> {
+        let name = self.projects[index].name();
+        let objects = world.objects(name);
+        let output = self.run(index, world, &Run { flags, ..Run::default() }).output;
+        require!(output.contains(remedy) && world.objects(name) == objects, "it did not ask for {remedy}:\n{output}");
+        Ok(())
+    }
+
+    /// Writes the files, and returns the flags that their deploy needs.
+    fn prepare(&mut self, index: usize, world: &mut dyn World) -> Result<Vec<String>, String> {
+        let tracked = &mut self.projects[index];
+        if self.editor.setting.is_docker {
+            world.write(&tracked.files);
+            return Ok(Vec::new());
+        }
+        tracked.state_renames();
         world.write(&tracked.files);
+        let is_sound = tracked.files.faults().next().is_none();
+        let (mut flags, loses_host) = tracked.host_flags();
+        flags.extend(tracked.variable_flags());
+        let replacement = tracked.replacement();
+        if is_sound && loses_host && !self.projects[index].is_damaged {
+            self.expect_refusal(index, world, Vec::new(), "--remove-host")?;
+        }
+        if is_sound && replacement == Some(true) {
+            self.expect_refusal(index, world, flags.clone(), "x-balsa-renamed-from")?;
+        }
+        flags.extend(replacement.map(|_| "--remove-orphans".into()));
+        Ok(flags)
+    }
+
+    fn deploy(&mut self, index: usize, world: &mut dyn World, is_interrupted: bool) -> Result<(), String> {
+        let flags = self.prepare(index, world)?;
+        let setting = self.editor.setting;
+        let tracked = &self.projects[index];
+        let name = tracked.name();
+        let is_broken = tracked.files.faults().next().is_some();
         let before = tracked.pages(world, setting);
         let watched = if setting.is_docker { Vec::new() } else { tracked.stateless(&before) };
         let mut run = Run { flags, is_broken, killed_at: None, watched };
         self.n_deploys += 1;
-        if needs_flags && !is_broken && !setting.is_docker {
-            let objects = world.objects(name);
-            let unasked = self.run(index, world, &Run::default());
-            require!(
-                unasked.output.contains("--remove-host") && world.objects(name) == objects,
-                "a host lost its service:\n{}",
-                unasked.output
-            );
-        }
         if is_interrupted {
             run.killed_at = Some(self.editor.rng.below(100));
             let outcome = self.run(index, world, &run);
@@ -340,6 +150,50 @@ impl Sequence {
         planned.map_or(Ok(()), |planned| check_dry_run(&planned, &objects, &world.objects(name)))
     }
 
+    /// Returns at once unless both projects work.
+    fn disturb(&mut self, index: usize, world: &mut dyn World) -> Result<(), String> {
+        let setting = self.editor.setting;
+        let tracked = &self.projects[index];
+        let before = self.projects.each_ref().map(|one| one.pages(world, setting));
+        if !self.projects.iter().all(Tracked::is_settled) {
+            return Ok(());
+        }
+        let servers = tracked.files.services.iter().filter(|(_, one)| one.role == Role::Server);
+        let events = servers.flat_map(|(name, one)| {
+            let moved = one.volume.iter().flat_map(|volume| [Event::Move(volume.clone()), Event::Move(volume.clone())]);
+            moved.chain([Event::Eviction(name.clone()), Event::LostHost(name.clone())])
+        });
+        let event = self.editor.pick(events).expect("a project has a server");
+        self.log.push(format!("{}: {event:?}", tracked.name()));
+        world.disturb(tracked.name(), &event);
+        let after = self.projects.each_ref().map(|one| one.pages(world, setting));
+        require!(after == before, "the pages are {after:?}, and not {before:?} as before");
+        Ok(())
+    }
+
+    /// Releases new code, and returns to the release before it, at times after an event.
+    fn roll_back(&mut self, index: usize, world: &mut dyn World) -> Result<(), String> {
+        let tracked = &mut self.projects[index];
+        let name = tracked.name();
+        let earlier = tracked.files.clone();
+        let fresh = self.editor.next();
+        for service in tracked.files.services.values_mut().filter(|one| one.role != Role::Script) {
+            service.version = fresh;
+            service.variable = fresh;
+        }
+        self.log.push(format!("{name}: change all code"));
+        self.deploy(index, world, false)?;
+        if self.editor.rng.chance(1, 2) {
+            self.disturb(index, world)?;
+        }
+        let Outcome { has_succeeded, output, .. } = world.roll_back(name);
+        self.log.push(format!("{name}: roll back"));
+        require!(has_succeeded, "the rollback failed:\n{output}");
+        let tracked = &mut self.projects[index];
+        tracked.files = earlier;
+        tracked.check_success(world, self.editor.setting).map_err(|why| format!("{why}\n\n{output}"))
+    }
+
     /// Changes the project in one to three ways, and returns whether its next deploy is interrupted.
     fn change(&mut self, index: usize, world: &mut dyn World) -> bool {
         let (editor, tracked) = (&mut self.editor, &mut self.projects[index]);
@@ -368,7 +222,7 @@ impl Sequence {
                 2 => {
                     let deployed = tracked.deployed.last().expect("the first deploy works");
                     let running =
-                        deployed.services.iter().filter(|(_, one)| one.role != Role::Migration).map(|(name, _)| name);
+                        deployed.services.iter().filter(|(_, one)| one.role.keeps_running()).map(|(name, _)| name);
                     let service = editor.pick(running).expect("a project has a server");
                     world.stop(name, service);
                     format!("stop {service}")
@@ -384,21 +238,45 @@ impl Sequence {
         !is_broken && !editor.setting.is_docker && editor.rng.chance(1, 5)
     }
 
-    /// Edits one project, deploys it, and checks both. The error has the sequence so far.
-    pub fn step(&mut self, world: &mut dyn World) -> Result<(), String> {
-        let (index, setting) = (usize::from(self.editor.rng.chance(1, 4)), self.editor.setting);
+    fn edit_and_deploy(&mut self, index: usize, world: &mut dyn World) -> Result<(), String> {
+        let setting = self.editor.setting;
+        let name = self.projects[index].name();
         let observe = |other: &Tracked, world: &mut dyn World| {
             // A service that keeps crashing has a page only at times.
             (if other.is_damaged { Pages::new() } else { other.pages(world, setting) }, world.objects(other.name()))
         };
         let before = observe(&self.projects[1 - index], world);
+        let was_settled = self.projects[index].is_settled();
         let is_interrupted = self.change(index, world);
-        self.deploy(index, world, is_interrupted).map_err(|why| self.describe(&why))?;
-        require!(
-            observe(&self.projects[1 - index], world) == before,
-            "{}",
-            self.describe("the other project has changed")
-        );
+        let scripts = self.projects[index].finished_scripts();
+        let objects = world.objects(name);
+        self.deploy(index, world, is_interrupted)?;
+        require!(observe(&self.projects[1 - index], world) == before, "the other project has changed");
+        let after = world.objects(name);
+        let repeated = scripts.iter().find(|script| objects.get(*script) != after.get(*script));
+        require!(!was_settled || repeated.is_none(), "{repeated:?} has run again");
         Ok(())
+    }
+
+    fn try_step(&mut self, world: &mut dyn World) -> Result<(), String> {
+        let index = usize::from(self.editor.rng.chance(1, 4));
+        if self.editor.setting.is_docker {
+            return self.edit_and_deploy(index, world);
+        }
+        match self.editor.rng.below(8) {
+            0 if self.projects[index].is_settled() => return self.roll_back(index, world),
+            1 => self.disturb(index, world)?,
+            _ => {}
+        }
+        self.edit_and_deploy(index, world)?;
+        if self.projects[index].is_settled() {
+            self.projects[index].check_isolation(&self.projects[1 - index], world)?;
+        }
+        Ok(())
+    }
+
+    /// Changes one project, and checks both. The error has the sequence so far.
+    pub fn step(&mut self, world: &mut dyn World) -> Result<(), String> {
+        self.try_step(world).map_err(|why| self.describe(&why))
     }
 }
