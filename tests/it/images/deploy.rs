@@ -1,54 +1,22 @@
 //! A project is deployed, changed and broken while a client uses it.
 
-use super::{address, page, reconfigure, run};
+use super::project::Project;
+use super::{reconfigure, run};
 use crate::cluster::{Cluster, binary};
-use crate::group::text;
 use crate::workloads::cluster;
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use testkit::eventually;
 
 const WEB: &str = "web: {build: ., ports: ['80:8080']}";
 const STORE: &str = "store: {build: ., volumes: ['data:/data']}";
-const CRASH: &str = "{restart: always, command: [/busybox, sh, -c, 'echo no luck; exit 3'], ";
+/// It writes to its volume, if it has one.
+const CRASH: &str =
+    "{restart: always, command: [/busybox, sh, -c, 'true | echo >/data/damage; echo no luck; exit 3'], ";
 
-struct Project<'a> {
-    cluster: &'a Cluster,
-    program: PathBuf,
-    kubeconfig: PathBuf,
-    dir: PathBuf,
-    builder: [(&'static str, String); 3],
-}
-
-impl<'a> Project<'a> {
-    fn new(cluster: &'a Cluster, dir: &Path) -> Project<'a> {
-        testkit::write_site(&dir.join("shop"), "one").unwrap();
-        Project {
-            cluster,
-            program: binary(),
-            kubeconfig: cluster.dir.join("kubeconfig"),
-            dir: dir.join("shop"),
-            builder: testkit::builder_environment(dir).unwrap(),
-        }
-    }
-
-    /// Returns all output.
-    #[track_caller]
-    fn balsa(&self, line: &str, code: i32) -> String {
-        let mut command = Command::new(&self.program);
-        command
-            .args(line.split_whitespace())
-            .current_dir(&self.dir)
-            .env("KUBECONFIG", &self.kubeconfig)
-            .envs(self.builder.clone());
-        let output = command.output().unwrap();
-        let printed = text(&output.stderr) + &text(&output.stdout);
-        assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
-        printed
-    }
-
+impl Project<'_> {
     #[track_caller]
     fn deploy(&self, services: &[&str], flags: &str, code: i32) -> String {
         std::fs::write(self.dir.join("compose.yaml"), format!("services: {{{}}}", services.join(", "))).unwrap();
@@ -58,10 +26,6 @@ impl<'a> Project<'a> {
     fn add_to_dockerfile(&self, lines: &str) {
         let file = self.dir.join("Dockerfile");
         std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + lines).unwrap();
-    }
-
-    fn page(&self) -> Option<String> {
-        page(&address(self.cluster, "worker-1"), 80, "shop.test")
     }
 
     fn versions(&self) -> Vec<Value> {
@@ -147,7 +111,10 @@ impl<'a> Project<'a> {
         self.deploy(&[WEB, STORE], "--dry-run", 0);
         // One of two commands waits for the other, and then finds nothing to do.
         let printed = std::thread::scope(|scope| {
-            [(); 2].map(|()| scope.spawn(|| self.balsa("deploy -n default", 0))).map(|one| one.join().unwrap()).concat()
+            [(); 2]
+                .map(|()| scope.spawn(|| self.balsa("deploy -n default --verbose", 0)))
+                .map(|one| one.join().unwrap())
+                .concat()
         });
         assert!(
             printed.contains("KiB sent")
@@ -157,7 +124,9 @@ impl<'a> Project<'a> {
         );
         assert_eq!(self.in_store("echo $BY_HAND"), "kept\n");
         self.a_broken_version_is_explained_and_rolled_back();
-        assert!(self.deploy(&[WEB], "", 0).contains("Deleted Deployment default/store; its data stays in data"));
+        assert!(
+            self.deploy(&[WEB], "--verbose", 0).contains("Deleted Deployment default/store; its data stays in data")
+        );
         assert_eq!(self.cluster.object("service", "store"), Value::Null);
         self.deploy(&[WEB, STORE], "--platform linux/arm64,linux/amd64", 0);
         assert_eq!(self.in_store("/busybox cat /data/file"), "kept\n");
@@ -257,7 +226,7 @@ fn a_tenant_deploys_to_its_own_namespace(cluster: &Cluster, dir: &Path) {
     assert!(denied.contains("namespace default") && !denied.contains("Building"), "{denied}");
     for page in ["one", "two"] {
         testkit::write_site(&project.dir, page).unwrap();
-        let printed = project.balsa("deploy --host team.test=web", 0);
+        let printed = project.balsa("deploy --verbose --host team.test=web", 0);
         // The port is both routed and published, so the pod has it twice.
         assert!(printed.contains("Deployment team/web") && !printed.contains("duplicate"), "{printed}");
     }
@@ -309,6 +278,22 @@ fn a_project_without_releases_becomes_the_first_release(project: &Project, stock
     assert_eq!(project.page().unwrap(), "three");
 }
 
+/// `store` publishes no port.
+fn isolation_cuts_no_connection_unasked(project: &Project, services: &[&str]) {
+    let kubectl = |line: &str| project.cluster.words(line);
+    kubectl("create namespace other").unwrap();
+    let script = "sleep 9999 | nc store.default 8080; sleep 9999";
+    let run = ["-n", "other", "run", "client", "--image", crate::cluster::IMAGE, "--", "sh", "-c", script];
+    eventually("the account", || project.cluster.try_kubectl(&run, ""));
+    let request = || kubectl("-n other exec client -- timeout 2 wget -qO- http://store.default:8080");
+    eventually("the client", request);
+    let refused = project.deploy(services, "", 1);
+    assert!(refused.contains("other/client") && refused.contains("--isolate"), "{refused}");
+    project.deploy(services, "--isolate", 0);
+    assert!(request().is_err());
+    kubectl("-n other delete pod client --now").unwrap();
+}
+
 #[test]
 fn a_project_keeps_its_data_and_releases_through_an_upgrade() {
     let Some(old) = crate::upgrade::older_binary("a_project_keeps_its_data_and_releases_through_an_upgrade") else {
@@ -329,7 +314,7 @@ fn a_project_keeps_its_data_and_releases_through_an_upgrade() {
     project.program = binary();
     assert_eq!(project.history(), ["deploy: current"]);
     testkit::write_site(&project.dir, "two").unwrap();
-    project.deploy(&[WEB, STORE, &stock], "", 0);
+    isolation_cuts_no_connection_unasked(&project, &[WEB, STORE, &stock]);
     assert_eq!(project.page().unwrap(), "two");
     project.balsa("app rollback -n default", 0);
     assert_eq!(project.history(), ["deploy: superseded", "deploy: superseded", "rollback to 1: current"]);

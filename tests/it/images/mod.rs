@@ -5,6 +5,8 @@ mod docker;
 mod edits;
 mod masters;
 mod pods;
+mod project;
+mod second_year;
 
 use crate::cluster::Cluster;
 use crate::group::text;

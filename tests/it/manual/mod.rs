@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Instant;
 
-/// Its example needs hosts with systemd, so `xtask/guide/first_project.rs` runs it.
-const ON_HOSTS: &str = "deploy";
+/// Their examples need hosts with systemd, so `xtask/guide/first_project.rs` runs them.
+const ON_HOSTS: [&str; 2] = ["deploy", "environments"];
 /// These change the whole cluster, so they run last, one at a time and in this order.
 const ALONE: [&str; 4] = ["https", "grpc", "encrypted-network", "volume-backups"];
 /// The examples mostly wait for pods.
@@ -29,7 +29,7 @@ fn examples() -> Vec<(String, Example)> {
     for entry in std::fs::read_dir(repository().join("docs/guides")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
-        if name != ON_HOSTS {
+        if !ON_HOSTS.contains(&name) {
             let example = Example::of(&std::fs::read_to_string(&path).unwrap());
             all.push((name.to_string(), example.unwrap_or_else(|why| panic!("{}: {why}", path.display()))));
         }

@@ -21,7 +21,7 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
 const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(fuzz) & test(/^growth::all_fields/)) \
     | (package(sim) & test(/^planted_faults/)) \
     | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/)) \
-    | (package(tests) & test(/^storage::maintenance::.*_stay$/))";
+    | (package(tests) & test(/^(storage::maintenance::.*_stay$|images::second_year::a_deploy_leaves)/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
@@ -55,6 +55,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "images::docker"),
     ("tests", "images::edits::a_sample"),
     ("tests", "images::masters"),
+    ("tests", "images::second_year"),
     ("tests", "kills::"),
     ("tests", "lifecycle::a_cluster_is_filled"),
     ("tests", "lifecycle::a_project_moves_in"),

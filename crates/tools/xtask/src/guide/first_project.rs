@@ -1,4 +1,4 @@
-//! Runs docs/guides/deploy.md block by block. The switch has the CA, which is pebble, and the visitor of the site.
+//! Runs docs/guides/deploy.md and environments.md block by block. The switch has the CA, which is pebble, and the visitor of the site.
 
 use super::hosts::Host;
 use super::{blocks, on_hosts, runs_on, total_loss};
@@ -92,6 +92,31 @@ fn check_terminals(host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// Runs `work` while the switch visits the site.
+fn under_visits(switch: &Host, work: impl FnOnce() -> Result<String> + Send) -> Result<String> {
+    std::thread::scope(|scope| {
+        let work = scope.spawn(work);
+        while !work.is_finished() {
+            visit(switch, "10.0.0.1")?;
+        }
+        work.join().expect("following the guide does not panic")
+    })
+}
+
+/// `web` has its uploads by now.
+fn check_releases(switch: &Host, hosts: &[Host]) -> Result<()> {
+    const RELEASES: &str = "# On host-1
+        cd shop; echo '# A change.' >>app.py; balsa deploy
+        cp app.py ../app.py; echo 'import missing' >>app.py
+        balsa deploy --timeout 20 web || mv ../app.py app.py";
+    let printed = under_visits(switch, || follow(&[RELEASES.into()], hosts, "")).context("during two releases")?;
+    ensure!(
+        printed.contains("No module named 'missing'") && printed.contains("runs again"),
+        "they printed:\n{printed}"
+    );
+    Ok(())
+}
+
 fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let local_ca = format!("https://10.0.0.254:14000/dir --from-file=acmeCA={}/home/cert", switch.dir.display());
     let guide = std::fs::read_to_string(root().join("docs/guides/deploy.md"))?.replace(PUBLIC_CA, &local_ca);
@@ -115,13 +140,10 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
         printed.split_whitespace().find(|word| word.starts_with("balsa.master.")).context("no token was printed")?;
     let again = follow(&["# On host-1\ncd shop; balsa deploy 2>/dev/null".into()], hosts, "")?;
     ensure!(again == "No changes.\nhttps://shop.example.com\n", "the second run printed:\n{again}");
-    std::thread::scope(|scope| {
-        let growth = scope.spawn(|| follow(&blocks(three_hosts), hosts, token));
-        while !growth.is_finished() {
-            visit(switch, "10.0.0.1").context("while the cluster grew")?;
-        }
-        growth.join().expect("following the guide does not panic")
-    })?;
+    check_releases(switch, hosts)?;
+    let environments = std::fs::read_to_string(root().join("docs/guides/environments.md"))?;
+    follow_and_compare(&environments, hosts)?;
+    under_visits(switch, || follow(&blocks(three_hosts), hosts, token)).context("while the cluster grew")?;
     wait("a cluster that tolerates a failure", || {
         let status = hosts[0].run("balsa status")?;
         Ok((status.contains("1 more master may fail") && status.contains("enough copies")).then_some(()))
@@ -129,6 +151,7 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     wait("the shared address", || visit(switch, "10.0.0.200").map(Some))?;
 
     let saved = total_loss::back_up(switch, hosts).context("setting up the bucket")?;
+    hosts[0].run("balsa volume move shop/uploads --to host-2")?;
     hosts[0].disconnect(switch)?;
     let killed = Instant::now();
     drop(hosts.remove(0));

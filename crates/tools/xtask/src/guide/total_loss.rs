@@ -43,7 +43,7 @@ pub(super) fn back_up(switch: &Host, hosts: &[Host]) -> Result<Saved> {
     run(&hosts[0], &key, &format!("balsa backup setup {URL}"))?;
     let n_visits = visit(switch, "10.0.0.1")?;
     let printed =
-        hosts[0].run("cd shop; balsa app backup; balsa app restore --yes; balsa app volumes; balsa app backups")?;
+        hosts[0].run("cd shop; for command in backup 'restore --yes' volumes backups; do balsa app $command --environment production; done")?;
     ensure!(printed.contains("Restored shop/data") && printed.contains("ago"), "the commands printed:\n{printed}");
     let next = wait("the restored database", || visit(switch, "10.0.0.1").map(Some))?;
     ensure!(next == n_visits + 1, "the backup had {n_visits} rows, and the next visit is number {next}");
