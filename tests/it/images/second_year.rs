@@ -54,6 +54,18 @@ impl Project<'_> {
         self.in_production("app logs", "report", 0, "one");
     }
 
+    fn a_release_passes_an_active_run(&self) {
+        let task = "  slow: {build: ., command: [/busybox, sleep, '998'], init: true, volumes: [/own], x-balsa-schedule: '0 0 29 2 *'}";
+        let file = FILE.replace("services:", &format!("services:\n{task}"));
+        self.write(&file, "two");
+        self.in_production("deploy", "slow", 0, "slow is scheduled");
+        self.cluster.words("-n shop create job active --from cronjob/slow").unwrap();
+        self.cluster.words("-n shop wait job/active --for=jsonpath={.status.ready}=1 --timeout 60s").unwrap();
+        self.write(&file.replace("998", "999"), "two");
+        self.in_production("deploy", "slow", 0, "slow is scheduled");
+        self.write(FILE, "two");
+    }
+
     fn a_reader_sees_no_value(&self) {
         self.balsa("kubeconfig --role reader --name reader --out ../reader", 0);
         for command in ["ps", "logs", "history"] {
@@ -103,6 +115,7 @@ fn a_project_has_uploads_a_task_and_environments() {
         }
     });
     project.a_release_outlives_its_node();
+    project.a_release_passes_an_active_run();
     project.a_reader_sees_no_value();
     project.a_credential_deploys_only_its_previews();
     project.in_production("app down", "", 1, "production is protected");

@@ -246,6 +246,8 @@ fn for_prediction(mut workload: Value) -> Value {
     if object::is_task(&workload) {
         let task = Workload::of(&workload);
         workload = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": task.metadata(), "spec": task.spec().job_template().spec()});
+        // It would start only after the run that is active.
+        Workload::edit(&mut workload).spec().template().spec().affinity().pod_anti_affinity().remove();
     }
     let metadata = json!({"namespace": Object::of(&workload).namespace(), "name": name(&workload)});
     Object::edit(&mut workload).metadata().set(metadata);
