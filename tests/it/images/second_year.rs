@@ -50,6 +50,8 @@ impl Project<'_> {
         self.in_production("app env get", "KEY", 0, "second-key");
         self.in_production("app exec", "web -- /busybox wget -qO- http://my_db:8080", 0, "one");
         self.in_production("app run", "report", 0, "one");
+        let annotations = self.cluster.words("-n shop get jobs -o jsonpath={.items[*].metadata.annotations}").unwrap();
+        assert!(annotations.contains("cronjob-scheduled-timestamp"), "{annotations}");
         self.in_production("app ps", "", 0, "-02-29T00:00:00Z");
         self.in_production("app logs", "report", 0, "one");
     }

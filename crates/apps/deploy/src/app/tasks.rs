@@ -85,7 +85,8 @@ pub(super) async fn start(project: &Project, task: &Value, live: LiveState<'_>, 
     let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": view.name(), "uid": view.uid(), "controller": true});
     let metadata = json!({
         "generateName": format!("{}-", view.name()), "ownerReferences": [owner],
-        "annotations": {"cronjob.kubernetes.io/instantiate": "manual"},
+        // With the second, the CronJob's next run waits for this one.
+        "annotations": {"cronjob.kubernetes.io/instantiate": "manual", "batch.kubernetes.io/cronjob-scheduled-timestamp": cli_support::now().rfc3339()},
     });
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": view.spec().job_template().spec()});
     let job = project.cluster.create(&Kind::Job.resource().path(&project.namespace, ""), &job).await?;
