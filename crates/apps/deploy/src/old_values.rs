@@ -13,10 +13,13 @@ use compose::arguments::HIDDEN_BYTES_MIN;
 use compose::release::{VERSION, short_digest};
 use objects::views::{Container, EnvFromSource, Object, PodTemplateSpec, Secret};
 use objects::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct OldValues<'a> {
+    /// Its variables are under the names that the services have in the target.
     current: ReleaseSpec,
+    /// The present name of each workload of the target that was renamed.
+    pub(crate) renamed: BTreeMap<String, String>,
     /// The values that shared variables had, and no longer have.
     replaced: BTreeSet<(Name, &'a str)>,
     live: LiveState<'a>,
@@ -48,13 +51,23 @@ fn replace_secret(workload: &mut Value, old: &str, new: &str) -> Option<()> {
 }
 
 impl<'a> OldValues<'a> {
-    pub(crate) fn of(history: &'a History, live: LiveState<'a>) -> OldValues<'a> {
-        let current = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
+    pub(crate) fn of(history: &'a History, target: &ReleaseSpec, live: LiveState<'a>) -> OldValues<'a> {
+        let mut current = history.intended().map(|release| release.contents.clone()).unwrap_or_default();
+        let renamed = crate::renames::between(&current, target);
+        for (restored, present) in &renamed {
+            let own = current.variables.services.remove(present);
+            current.variables.services.extend(own.map(|own| (restored.clone(), own)));
+        }
         let mut replaced =
             BTreeSet::from_iter(history.succeeded().flat_map(|release| release.contents.variables.all()));
         replaced
             .retain(|(name, value)| name.service.is_none() && current.variables.all().all(|(_, own)| own != *value));
-        OldValues { current, replaced, live }
+        OldValues { current, renamed, replaced, live }
+    }
+
+    /// Today's version of a workload of the target.
+    fn present(&self, workload: &Value) -> Option<&Value> {
+        self.current.workload(self.renamed.get(name(workload)).map_or(name(workload), String::as_str))
     }
 
     fn texts(&self, workload: &Value) -> impl Iterator<Item = (String, &'a str, String)> {
@@ -68,7 +81,7 @@ impl<'a> OldValues<'a> {
     /// Each Secret and key of `workload` that has a replaced value, with its variable. Text that the service still has is no return.
     fn interpolated(&self, workload: &Value, target: &ReleaseSpec) -> Vec<(String, &'a str, &Name)> {
         let now = BTreeSet::from_iter(
-            self.current.workload(name(workload)).into_iter().flat_map(|own| self.texts(own)).map(|(.., text)| text),
+            self.present(workload).into_iter().flat_map(|own| self.texts(own)).map(|(.., text)| text),
         );
         let candidates = self
             .replaced
@@ -97,7 +110,7 @@ impl<'a> OldValues<'a> {
     fn renewed_environment(&self, workload: &Value, target: &ReleaseSpec) -> Result<Option<Value>> {
         let mut renewed: Option<Value> = None;
         for (secret, key, variable) in self.interpolated(workload, target) {
-            let present = self.current.workload(name(workload)).and_then(environment_secret);
+            let present = self.present(workload).and_then(environment_secret);
             let present = present.and_then(|present| Secret::of(self.live.get(Kind::Secret, present)?).data().get(key));
             let old = environment_secret(workload)
                 .filter(|own| *own == secret)

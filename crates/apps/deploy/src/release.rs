@@ -67,6 +67,9 @@ pub(crate) struct ReleaseSpec {
     pub(crate) images: BTreeMap<String, Resolved>,
     /// The variables that the files used and that had a value.
     pub(crate) interpolated: BTreeSet<String>,
+    /// The earlier names of each workload that was renamed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) former_names: BTreeMap<String, BTreeSet<String>>,
     /// The values of `--publish`.
     pub(crate) published: Vec<u16>,
     /// The Jobs that were still running when the release succeeded. They are services without a restart policy.

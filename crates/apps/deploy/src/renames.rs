@@ -28,9 +28,30 @@ pub(crate) fn of_settings(earlier: &mut ReleaseSpec, renames: &Renames) {
             variables.append(own);
             *own = variables;
         }
+        if earlier.workload(&label(old)).is_some() {
+            move_entry(&mut earlier.former_names, &label(old), &label(new));
+            earlier.former_names.entry(label(new)).or_default().insert(label(old));
+        }
         move_entry(&mut earlier.health_paths, old, new);
         move_entry(&mut earlier.images, old, new);
     }
+}
+
+/// The present name of each workload that has another one in `target`, by that one.
+pub(crate) fn between(current: &ReleaseSpec, target: &ReleaseSpec) -> BTreeMap<String, String> {
+    let only_in = |own: &ReleaseSpec, other: &ReleaseSpec| {
+        Vec::from_iter(own.workloads().map(name).filter(|name| other.workload(name).is_none()).map(String::from))
+    };
+    let had = |spec: &ReleaseSpec, now: &str, then: &str| {
+        spec.former_names.get(now).is_some_and(|names| names.contains(then))
+    };
+    let leaving = only_in(current, target);
+    let pair = |restored: String| {
+        let present =
+            leaving.iter().find(|present| had(current, present, &restored) || had(target, &restored, present))?;
+        Some((restored, present.clone()))
+    };
+    only_in(target, current).into_iter().filter_map(pair).collect()
 }
 
 pub(crate) fn of_hosts(hosts: &mut [Remembered], renames: &Renames) {

@@ -96,7 +96,11 @@ impl Request {
             health_paths: &earlier.health_paths,
             health_flags: &self.health_flags,
         };
-        render::render(&input, live)
+        let mut rendered = render::render(&input, live)?;
+        let contents = &mut rendered.wanted.contents;
+        let kept = earlier.former_names.into_iter().filter(|(name, _)| contents.workload(name).is_some());
+        contents.former_names = kept.collect();
+        Ok(rendered)
     }
 
     /// Why these files must not reach the project at all. Pure.

@@ -258,13 +258,14 @@ pub(super) async fn rollback(args: &Rollback) -> Result<()> {
             bail!("release {number} cannot be restored, because {why}; choose another, or deploy its commit");
         }
         let contents = with_current_hosts(&contents, hosts::remembered(live, history), &args.remove_host, live)?;
-        let old_values = OldValues::of(history, live);
+        let old_values = OldValues::of(history, &contents, live);
         let returning = Vec::from_iter(old_values.returning(&contents).iter().map(ToString::to_string)).join(", ");
-        let wanted = if args.keep_env {
+        let mut wanted = if args.keep_env {
             old_values.replace(&contents)?
         } else {
             DesiredState { contents, ..DesiredState::default() }
         };
+        wanted.predecessors = old_values.renamed;
         let notes = notes(&wanted.contents, number, history, live);
         if args.keep_env || returning.is_empty() {
             environment::confirm(&Setup::of(history), &format!("returns it to release {number}"), args.rollout.yes)?;

@@ -10,7 +10,7 @@ use crate::plan::{Mode, Plan};
 fn roll_back(world: &mut World) -> anyhow::Result<String> {
     let history = world.history("shop");
     let live = LiveState { project: "shop", namespace: "shop", cluster: &world.cluster.inventory() };
-    let old_values = OldValues::of(&history, live);
+    let old_values = OldValues::of(&history, &history.0[0].contents, live);
     let wanted = old_values.replace(&history.0[0].contents)?;
     let plan = Plan::of(&wanted, live, Mode::Restore { lasting_jobs: &Default::default() }, Default::default());
     plan.steps.iter().for_each(|step| world.cluster.perform(step).unwrap());
@@ -41,4 +41,16 @@ fn a_key_in_a_command_is_not_brought_back_in_silence() {
     check(world, &[&web], "--env=KEY=leaked", "ok");
     check(world, &[&web], "--env=KEY=rotated", "ok");
     assert!(roll_back(world).unwrap_err().to_string().contains("the old value of KEY"));
+}
+
+#[test]
+fn a_key_follows_a_rename_backwards() {
+    let world = &mut world();
+    let web = WEB.replace("VALUE: 0", "VALUE: 'db://${KEY}@db'");
+    check(world, &[&web], "--host=shop.test --env=KEY=leaked --env=web:STORED=first", "ok");
+    let front = web.replace("web: {", "front: {x-balsa-renamed-from: web, ");
+    check(world, &[&front], "--env=KEY=rotated --env=front:STORED=second", "ok");
+    check(world, &[&web.replace("web: {", "front: {").replace("[a]", "[b]")], "", "ok");
+    assert_eq!(roll_back(world).unwrap(), "KEY web:STORED");
+    assert_eq!(site(world), "web 1 a db://rotated@db-second |");
 }
