@@ -4,7 +4,7 @@ use crate::args::Allowed;
 use crate::kind::Kind;
 use crate::object::{self, FILE, LiveState, is_workload, kind, name};
 use crate::plan::Plan;
-use crate::release::{History, ReleaseSpec};
+use crate::release::{History, Release, ReleaseSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -23,6 +23,14 @@ pub(crate) struct Setup {
 impl Setup {
     pub(crate) fn of(history: &History) -> Setup {
         history.intended().map(|release| release.setup.clone()).unwrap_or_default()
+    }
+
+    /// A rollback can bring back variables that have left the environment. The next deploy must remove them again.
+    pub(crate) fn adopt_variables(&mut self, target: &Release, restored: &ReleaseSpec) {
+        let recorded = BTreeSet::from_iter(target.contents.variables.all());
+        let returned =
+            restored.variables.all().filter(|pair| recorded.contains(pair)).map(|(name, _)| name.to_string());
+        self.variables.extend(returned.filter(|name| target.setup.variables.contains(name)));
     }
 
     /// A release of Balsa 0.6 is not repeated only to record that it has no overlays.

@@ -166,7 +166,10 @@ pub(super) async fn restore(
     if !allowed.erase_data {
         obstacles.extend(guards::uninspected(&transaction.history, live));
     }
-    let setup = Setup::of(&transaction.history);
+    let mut setup = Setup::of(&transaction.history);
+    if let Action::Rollback(number) = action {
+        setup.adopt_variables(target(&transaction.history, Some(number))?, &wanted.contents);
+    }
     let change = PlannedRelease { action, origin, setup, wanted, plan, pushed: BTreeSet::new() };
     transaction.check(&change, obstacles, Findings::default()).await.context("nothing was changed")?;
     transaction.commit(lock, &change).await

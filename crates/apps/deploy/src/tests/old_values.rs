@@ -54,3 +54,16 @@ fn a_key_follows_a_rename_backwards() {
     assert_eq!(roll_back(world).unwrap(), "KEY web:STORED");
     assert_eq!(site(world), "web 1 a db://rotated@db-second |");
 }
+
+#[test]
+fn a_variable_that_returns_belongs_to_the_environment_again() {
+    let mut target = crate::release::Release::default();
+    target.contents.variables.shared =
+        [("OLD", "1"), ("OWN", "2")].map(|(name, value)| (name.into(), value.into())).into();
+    target.setup.variables.insert("OLD".into());
+    let mut setup = crate::setup::Setup::default();
+    setup.adopt_variables(&target, &Default::default());
+    assert!(setup.variables.is_empty());
+    setup.adopt_variables(&target, &target.contents);
+    assert_eq!(setup.variables, target.setup.variables);
+}
