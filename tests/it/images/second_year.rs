@@ -14,6 +14,7 @@ services:
 volumes: {uploads: {x-balsa-shared: true}, rows: {}}
 x-balsa-environments:
   production: {hosts: [shop.test=web], protected: true}
+  review-app: {}
   review: {preview: true, hosts: ["{preview}.test=web"]}
 "#;
 const PRODUCTION: &str = "--environment production";
@@ -81,6 +82,7 @@ impl Project<'_> {
         let preview = "--kubeconfig ../ci --environment review/pr-1";
         self.prints(&format!("deploy {preview}"), 0, "http://pr-1.test");
         assert_eq!(page(&address(self.cluster, "worker-1"), 80, "pr-1.test").unwrap(), "two");
+        self.prints("deploy --environment review/app", 1, "is the namespace of review-app");
         self.prints("app list", 0, "review/pr-1");
         self.balsa(&format!("app exec {preview} web -- /busybox wget -qO- http://my-db:8080"), 0);
         let script = "/busybox timeout 2 /busybox wget -qO- http://my-db.shop:8080";

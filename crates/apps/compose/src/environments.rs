@@ -213,6 +213,11 @@ impl Environments {
                 "--environment: the name of a preview must have only lowercase letters, digits and '-', and at most {} of them",
                 62_usize.saturating_sub(namespace.len())
             );
+            if let Some((other, _)) = self.sites().into_iter().find(|(_, site)| site.namespace == own) {
+                bail!(
+                    "--environment: {own} is the namespace of {other}, and would expire with the preview; choose another name"
+                );
+            }
             preview = Some(Preview { parent: std::mem::replace(&mut namespace, own), name: instance.into(), lifetime });
         }
         let value =
