@@ -54,6 +54,7 @@ pub(super) fn a_compose_file_runs(cluster: &Cluster) {
     assert!(cluster.ok(&["import", &file]).contains("ulimits is not supported"));
     assert_eq!(cluster.object("namespace", "shop"), Value::Null);
     assert!(super::failure(cluster, &["import", &file, "--apply"]).contains("the new workloads of shop are held"));
+    assert!(super::failure(cluster, &["import", &file, "--apply", "--timeout", "1"]).contains("still held"));
     assert_eq!(cluster.json(&["get", "pods", "-n", "shop"])["items"], json!([]));
     cluster.ok(&["start", "-n", "shop"]);
     cluster.eventually_prints("logs -n shop deployment/client", "got the page");

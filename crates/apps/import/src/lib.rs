@@ -260,7 +260,7 @@ async fn import(args: &Args) -> Result<()> {
         Format::Text => eprintln!("Nothing was changed. Pass --apply to create the objects."),
     }
     ensure!(!is_empty, "nothing in {} can be imported", args.source.display());
-    if args.apply { report.verdict() } else { Ok(()) }
+    if args.apply { report.verdict(args.stopped) } else { Ok(()) }
 }
 
 pub fn run(args: &Args) -> Result<()> {

@@ -36,7 +36,7 @@ pub(crate) struct Finding {
     state: State,
     cause: String,
     #[serde(skip)]
-    is_held: bool,
+    pub(crate) is_held: bool,
 }
 
 /// Fails if something does not work. What is held is not meant to work yet, nor what depends on it.

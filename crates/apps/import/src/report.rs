@@ -117,7 +117,7 @@ impl Report {
     }
 
     /// Fails unless `--apply` has imported everything, and all of it works or was held on request.
-    pub(crate) fn verdict(&self) -> Result<()> {
+    pub(crate) fn verdict(&self, is_stopped: bool) -> Result<()> {
         let n_failed = self.entries.iter().filter(|entry| matches!(entry.outcome, Some(Outcome::Failed(_)))).count();
         ensure!(n_failed == 0, "{n_failed} objects were not imported; correct the causes and run the command again");
         ensure!(
@@ -131,7 +131,12 @@ impl Report {
             n_left_out == 0,
             "the import has left out {n_left_out} of the entries; see \"Unsupported\" in the report"
         );
-        readiness::verdict(self.findings.as_deref().unwrap_or_default())
+        let findings = self.findings.as_deref().unwrap_or_default();
+        ensure!(
+            is_stopped || findings.iter().all(|finding| !finding.is_held),
+            "workloads are still held; run `balsa start`"
+        );
+        readiness::verdict(findings)
     }
 
     /// The result of `--apply`.

@@ -140,10 +140,10 @@ fn the_report_names_what_is_not_imported() {
 #[test]
 fn an_import_fails_if_it_leaves_something_out_or_holds_it() {
     let sound = || project(&[("compose.yaml", "services: {a: {image: i}}")], &Inventory::default()).unwrap();
-    sound().verdict().unwrap();
-    assert!(report().verdict().unwrap_err().to_string().contains("has left out 1"));
+    sound().verdict(false).unwrap();
+    assert!(report().verdict(false).unwrap_err().to_string().contains("has left out 1"));
     let held = Report { held_namespaces: ["shop".into()].into(), ..sound() };
-    assert!(held.verdict().unwrap_err().to_string().contains("workloads of shop are held"));
+    assert!(held.verdict(false).unwrap_err().to_string().contains("workloads of shop are held"));
 }
 
 #[test]
