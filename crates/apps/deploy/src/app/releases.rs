@@ -346,7 +346,7 @@ pub(super) async fn down(args: &Down) -> Result<()> {
     for claim in kept.into_iter().map(name) {
         let namespace = &project.namespace;
         eprintln!(
-            "The claim {claim} stays, because it has a directory or a shared volume; `kubectl -n {namespace} delete pvc {claim}` deletes it."
+            "The claim {claim} stays, because it has a directory, or a volume that other projects can use; `kubectl -n {namespace} delete pvc {claim}` deletes it."
         );
     }
     if !own.is_empty() {
