@@ -248,6 +248,7 @@ fn for_prediction(mut workload: Value) -> Value {
         workload = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": task.metadata(), "spec": task.spec().job_template().spec()});
         // It would start only after the run that is active.
         Workload::edit(&mut workload).spec().template().spec().affinity().pod_anti_affinity().remove();
+        Workload::edit(&mut workload).spec().template().metadata().labels().members_mut().remove(compose::NAME);
     }
     let metadata = json!({"namespace": Object::of(&workload).namespace(), "name": name(&workload)});
     Object::edit(&mut workload).metadata().set(metadata);
