@@ -110,6 +110,25 @@ async fn get(scope: &Scope, wanted: &Name) -> Result<()> {
     Ok(())
 }
 
+/// Fails if the environment or kubectl sets the variable.
+fn require_no_other_owner(variable: &Name, setup: &Setup, live: LiveState) -> Result<()> {
+    ensure!(
+        !setup.variables.contains(&variable.to_string()),
+        "the environment sets {variable}; change it in the project's file"
+    );
+    if let Some((workload, _)) =
+        added_by_hand(live).find(|(workload, own)| *own == variable.name && variable.reaches(workload))
+    {
+        let (namespace, kind, workload) =
+            (live.namespace, crate::object::kind(workload).as_str().to_lowercase(), name(workload));
+        anyhow::bail!(
+            "{variable} was set with kubectl; first run `kubectl -n {namespace} set env {kind}/{workload} {}-`",
+            variable.name
+        );
+    }
+    Ok(())
+}
+
 async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &[Name]) -> Result<()> {
     let project = scope.project().await?;
     transaction::locked(&project, settings.rollout, async |mut transaction, lock| {
@@ -134,20 +153,7 @@ async fn change(scope: &Scope, settings: &Settings, set: &[Assignment], unset: &
             )?;
         }
         for variable in set.iter().map(|one| &one.name).chain(unset) {
-            ensure!(
-                !setup.variables.contains(&variable.to_string()),
-                "the environment sets {variable}; change it in the project's file"
-            );
-            if let Some((workload, _)) =
-                added_by_hand(live).find(|(workload, own)| *own == variable.name && variable.reaches(workload))
-            {
-                let (namespace, kind, workload) =
-                    (live.namespace, crate::object::kind(workload).as_str().to_lowercase(), name(workload));
-                anyhow::bail!(
-                    "{variable} was set with kubectl; first run `kubectl -n {namespace} set env {kind}/{workload} {}-`",
-                    variable.name
-                );
-            }
+            require_no_other_owner(variable, &setup, live)?;
         }
         for variable in unset {
             ensure!(
