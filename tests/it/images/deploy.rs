@@ -124,9 +124,7 @@ impl Project<'_> {
         );
         assert_eq!(self.in_store("echo $BY_HAND"), "kept\n");
         self.a_broken_version_is_explained_and_rolled_back();
-        assert!(
-            self.deploy(&[WEB], "--verbose", 0).contains("Deleted Deployment default/store; its data stays in data")
-        );
+        assert!(self.deploy(&[WEB], "", 0).contains("store was removed; its data stays in data"));
         assert_eq!(self.cluster.object("service", "store"), Value::Null);
         self.deploy(&[WEB, STORE], "--platform linux/arm64,linux/amd64", 0);
         assert_eq!(self.in_store("/busybox cat /data/file"), "kept\n");
