@@ -62,13 +62,15 @@ fn parent_of_request(event: &Event, _: &View) -> Vec<Key> {
 }
 
 fn parent_of_copied(event: &Event, view: &View) -> Vec<Key> {
+    let keys = view.get(&namespace_key(&event.key.namespace)).map(|namespace| parents(namespace)).unwrap_or_default();
     // The status of a quota changes with every pod.
     if let (Some(old), Some(new), registry::RESOURCE_QUOTA) = (&event.old, &event.new, event.key.kind)
+        && !keys.is_empty()
         && old.value().get("spec") == new.value().get("spec")
     {
         return Vec::new();
     }
-    view.get(&namespace_key(&event.key.namespace)).map(|namespace| parents(namespace)).unwrap_or_default()
+    keys
 }
 
 /// `stored` is the preview's namespace, if it exists.
