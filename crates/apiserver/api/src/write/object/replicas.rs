@@ -15,10 +15,12 @@ pub(super) fn warning(deployment: &Value, old: Option<&Value>, view: &View) -> O
         return None;
     }
     let template = deployment.spec().template();
-    let labels = template.metadata().labels().decode().ok()?;
     let repels_itself = template.spec().affinity().pod_anti_affinity().required().iter().any(|term| {
         let selector = Selector::from_object(&term.label_selector().tree());
-        term.topology_key() == HOSTNAME && selector.is_some_and(|selector| selector.matches(&labels))
+        term.topology_key() == HOSTNAME
+            && selector
+                .zip(template.metadata().labels().decode().ok())
+                .is_some_and(|(selector, labels)| selector.matches(&labels))
     });
     if !repels_itself {
         return None;
