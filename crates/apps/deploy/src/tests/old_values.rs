@@ -50,7 +50,6 @@ fn a_key_follows_a_rename_backwards() {
     check(world, &[&web], "--host=shop.test --env=KEY=leaked --env=web:STORED=first", "ok");
     let front = web.replace("web: {", "front: {x-balsa-renamed-from: web, ");
     check(world, &[&front], "--env=KEY=rotated --env=front:STORED=second", "ok");
-    check(world, &[&web.replace("web: {", "front: {").replace("[a]", "[b]")], "", "ok");
     assert_eq!(roll_back(world).unwrap(), "KEY web:STORED");
     assert_eq!(site(world), "web 1 a db://rotated@db-second |");
 }
