@@ -109,6 +109,11 @@ pub(super) fn volumes_get_the_files_of_the_image_and_of_copies(cluster: &Cluster
     assert!(report.contains("app-state starts empty; its data is in /state of the container site-app-1"), "{report}");
     cluster.eventually_prints("logs -n site job/app", "1234 50 1234 shipped copied");
 
+    std::fs::write(path("two.yaml"), "{name: two, services: {app: {image: 'registry.local/site:1', scale: 2}}}")
+        .unwrap();
+    let report = cluster.run(&["import", &path("two.yaml"), "--apply", "--no-wait"]);
+    assert!(!report.status.success() && String::from_utf8_lossy(&report.stdout).contains("VOLUME /state with its pod"));
+
     let copy = ["volume", "copy", &path("up"), "claim:site/pages", "--in-use", "--overwrite"];
     assert!(failure(cluster, &copy[..4]).contains("pass --in-use"));
     assert!(failure(cluster, &copy[..5]).contains("pass --overwrite"));

@@ -5,7 +5,7 @@ use super::{Model, running};
 use image_build::Settings;
 use objects::{Value, ValueExt, json};
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// On a service with a built image: the architectures that it has.
 pub(crate) const ARCHITECTURES: &str = "x-balsa-architectures";
@@ -58,17 +58,31 @@ pub(crate) fn has_own_command(service: &Value) -> bool {
     ["command", "entrypoint"].iter().any(|key| !service.at(key).is_null())
 }
 
-/// Each declared path becomes an anonymous volume, as in Docker.
-fn add_volumes(service: &mut Value, settings: &Settings) {
-    let mut volumes = service.items("volumes").to_vec();
+fn mounts(service: &Value) -> &[Value] {
+    service.items("volumes")
+}
+
+/// The declared paths that can have lasting data, and for which the file says nothing.
+fn unmounted(service: &Value, settings: &Settings) -> Vec<PathBuf> {
     let in_memory = Vec::from_iter(service.items("tmpfs").iter().filter_map(|entry| entry.as_str()?.split(':').next()));
-    for path in settings.volumes().map(|path| Path::new("/").join(path)) {
-        let is_mounted = volumes.iter().any(|mount| path == Path::new(mount.text("target")));
-        let is_temporary = is_scratch(&path) || in_memory.iter().any(|mounted| path.starts_with(mounted));
-        if !is_mounted && !is_temporary && service.at("volumes_from").is_null() {
-            volumes.push(json!({"type": "volume", "target": path.components().as_path()}));
+    let needs_volume = |path: &PathBuf| {
+        let is_mounted = mounts(service).iter().any(|mount| path == Path::new(mount.text("target")));
+        let is_temporary = is_scratch(path) || in_memory.iter().any(|mounted| path.starts_with(mounted));
+        !is_mounted && !is_temporary && service.at("volumes_from").is_null()
+    };
+    let mut paths = Vec::new();
+    for path in settings.volumes().map(|path| Path::new("/").join(path).components().collect()) {
+        if needs_volume(&path) && !paths.contains(&path) {
+            paths.push(path);
         }
     }
+    paths
+}
+
+/// Each declared path becomes an anonymous volume, as in Docker.
+fn add_volumes(service: &mut Value, settings: &Settings) {
+    let added = unmounted(service, settings).into_iter().map(|path| json!({"type": "volume", "target": path}));
+    let volumes = Vec::from_iter(mounts(service).iter().cloned().chain(added));
     service.set("volumes", volumes);
 }
 
@@ -108,9 +122,18 @@ impl Model {
         Some(Stock { name, is_pulled_again })
     }
 
-    /// Whether a service gets claims for the `VOLUME` of its stock image. The replicas of a cache must not share one.
-    pub fn keeps_image_volumes(&self, service: &str) -> bool {
-        running::is_single(self.service(service))
+    /// Why the replicas of a stock image would lose data with their pods. They cannot share one claim, as a database's must not.
+    pub fn replicas_lose_data(&self, service: &str, settings: &Settings) -> Option<String> {
+        let definition = self.service(service);
+        if running::is_single(definition) {
+            return None;
+        }
+        let path = unmounted(definition, settings).into_iter().next()?;
+        Some(format!(
+            "each of its replicas would lose its data in the image's VOLUME {} with its pod. Run one replica, mount a volume \
+             there, or list the path in `tmpfs` if the data is disposable",
+            path.display()
+        ))
     }
 
     /// The part of `use_image` that an import applies.

@@ -1,7 +1,7 @@
 //! What the files, the flags and the environment of a deploy ask for, and the pure stages that follow from it.
 
 use crate::args::Args;
-use crate::object::LiveState;
+use crate::object::{self, LiveState};
 use crate::origin::Origin;
 use crate::plan::{Mode, Plan};
 use crate::release::{Action, History, ReleaseSpec};
@@ -113,6 +113,20 @@ impl Request {
         }
     }
 
+    /// A service that already runs so, and does not change, holds up no other.
+    fn unkept_volumes(&self, change: &PlannedRelease) -> Vec<String> {
+        let workloads = change.plan.writes().map(|write| &write.object).filter(|one| object::is_workload(one));
+        let changed = BTreeSet::from_iter(workloads.map(object::name));
+        let mut obstacles = Vec::new();
+        for (service, image) in &change.wanted.contents.images {
+            if !image.written.is_empty() && changed.contains(compose::label(service).as_str()) {
+                let why = self.model.replicas_lose_data(service, &image.settings);
+                obstacles.extend(why.map(|why| format!("{service}: {why}")));
+            }
+        }
+        obstacles
+    }
+
     /// Why the plan needs a flag, or cannot do what was asked. Pure.
     pub(crate) fn obstacles(
         &self,
@@ -135,6 +149,7 @@ impl Request {
         }
         let mut obstacles = [guards::data(plan, wanted, live, allowed), guards::backends(plan, wanted)].concat();
         obstacles.extend(guards::unfinished(wanted, history, live));
+        obstacles.extend(self.unkept_volumes(change));
         if let Some(last) = history.succeeded().next() {
             obstacles.extend(renames::obstacles(wanted, &last.contents, live, allowed.remove_orphans));
         }

@@ -11,7 +11,7 @@ use inventory::entry::{Action, Category, Entry};
 use inventory::{Inventory, pods};
 use objects::compose::DECLARED_VOLUMES;
 use objects::node_failure::HOLDS_IMAGE_VOLUME;
-use objects::views::{Pod, PodTemplateSpec, Workload};
+use objects::views::{Pod, PodTemplateSpec};
 use objects::{ValueExt, json};
 use protos::observe::TryPodRequest;
 use protos::observe::observe_client::ObserveClient;
@@ -46,7 +46,7 @@ fn holds_data(cluster: &Inventory, namespace: &str, workload: &str) -> bool {
     own.filter(|pod| !pods::has_finished(pod)).any(|pod| Pod::of(pod).status().conditions().is_true(HOLDS_IMAGE_VOLUME))
 }
 
-/// Adds the volumes to `model`, whose translation is `draft`. Returns why the image of a workload could not be inspected.
+/// Adds the volumes to `model`, whose translation is `draft`. Returns why a workload must be left out, by its name.
 pub(crate) async fn add(
     target: &Target,
     cluster: &Inventory,
@@ -59,22 +59,28 @@ pub(crate) async fn add(
     let templates = BTreeMap::from_iter(templates);
     // Before the first import, another namespace stands in for the project's.
     let namespace = if cluster.get("Namespace", "", &draft.namespace).is_some() { &draft.namespace } else { "default" };
-    let mut unknown = BTreeMap::new();
+    let mut rejected = BTreeMap::new();
     for service in Vec::from_iter(model.services().map(|(name, _)| name.clone())) {
         let name = label(&service);
         let Some(template) = templates.get(&name) else { continue };
         let has_volumes = template.metadata().annotations().get(DECLARED_VOLUMES).is_some();
         // A new claim would replace the pod that has the data.
-        if !has_volumes || !model.keeps_image_volumes(&service) || holds_data(cluster, &draft.namespace, &name) {
+        if !has_volumes || holds_data(cluster, &draft.namespace, &name) {
             continue;
         }
         progress.step(format!("Checking the image of {name}"));
         match inspect(target, namespace, *template).await {
-            Ok(settings) => model.use_image_volumes(&service, &settings),
-            Err(error) => drop(unknown.insert(name, format!("{error:#}"))),
+            Ok(settings) => match model.replicas_lose_data(&service, &settings) {
+                Some(why) => drop(rejected.insert(name, why)),
+                None => model.use_image_volumes(&service, &settings),
+            },
+            Err(error) => {
+                let remedy = "make it available to the nodes, and import again";
+                rejected.insert(name, format!("its image cannot be checked for a VOLUME; {remedy}: {error:#}"));
+            }
         }
     }
-    unknown
+    rejected
 }
 
 fn workloads(report: &mut Report) -> impl Iterator<Item = &mut Entry> {
@@ -82,13 +88,11 @@ fn workloads(report: &mut Report) -> impl Iterator<Item = &mut Entry> {
 }
 
 /// Leaves out each workload whose image can have a `VOLUME` that no claim would keep.
-pub(crate) fn leave_out(report: &mut Report, unknown: &BTreeMap<String, String>) {
+pub(crate) fn leave_out(report: &mut Report, rejected: &BTreeMap<String, String>) {
     for entry in workloads(report) {
-        let Some(why) = unknown.get(&entry.name) else { continue };
-        let note = format!(
-            "its image cannot be checked for a VOLUME; make it available to the nodes, and import again: {why}"
-        );
-        entry.note(Category::Unsupported, note);
+        if let Some(why) = rejected.get(&entry.name) {
+            entry.note(Category::Unsupported, why);
+        }
     }
 }
 
@@ -96,9 +100,7 @@ pub(crate) fn leave_out(report: &mut Report, unknown: &BTreeMap<String, String>)
 pub(crate) fn protect(report: &mut Report, cluster: &Inventory) {
     let Some(namespace) = report.project_namespace.clone() else { return };
     for entry in workloads(report).filter(|entry| holds_data(cluster, &namespace, &entry.name)) {
-        // Replicas get no claim, so their data is not meant to outlast a pod.
-        let is_single = entry.object.as_ref().is_some_and(|one| Workload::of(one).spec().replicas().unwrap_or(1) <= 1);
-        if is_single && entry.kind != "DaemonSet" && matches!(entry.action, Some(Action::Update | Action::Replace)) {
+        if matches!(entry.action, Some(Action::Update | Action::Replace)) {
             let note = "its pod has data in a VOLUME of its image, which this change would erase; \
                         save that with `kubectl cp`, delete the workload, and import again";
             entry.note(Category::Unsupported, note);
@@ -114,7 +116,8 @@ mod tests {
     fn a_change_that_would_erase_the_volume_of_an_image_is_left_out() {
         let metadata = json!({"name": "db", "namespace": "shop", "labels": {compose::NAME: "db"}});
         let conditions = json!([{"type": HOLDS_IMAGE_VOLUME, "status": "True"}]);
-        let workload = json!({"kind": "Deployment", "metadata": metadata, "spec": {"template": {"spec": {}}}});
+        let workload =
+            json!({"kind": "Deployment", "metadata": metadata, "spec": {"replicas": 2, "template": {"spec": {}}}});
         for (phase, action, is_left_out) in
             [("Running", Action::Update, true), ("Running", Action::Keep, false), ("Failed", Action::Update, false)]
         {

@@ -122,9 +122,9 @@ async fn read_compose(args: &Args, target: Option<&Target>, cluster: &mut Invent
         report.entries.push(Entry::about("Images", &model.namespace, Category::Limited, note));
         return Ok(report);
     };
-    let unknown = image_volumes::add(target, cluster, &draft, &mut model).await;
+    let rejected = image_volumes::add(target, cluster, &draft, &mut model).await;
     let mut report = Report::from(compose::translate(&model, cluster, &options)?);
-    image_volumes::leave_out(&mut report, &unknown);
+    image_volumes::leave_out(&mut report, &rejected);
     Ok(report)
 }
 

@@ -215,7 +215,14 @@ fn replicas_do_not_lose_the_data_of_a_stock_image_in_silence() {
     let (world, two) = (&mut world(), DB.replacen('{', "{scale: 2, ", 1));
     check(world, &[DB], "", "ok");
     check(world, &[&two], "", "failed without its data in /data");
-    check(world, &[&two], "--erase-data", "ok");
+    check(world, &[&two], "--erase-data", "failed each of its replicas would lose");
+    let two = two.replacen('{', "{tmpfs: [/data], ", 1);
+    check(world, &[&two], "", "ok");
+    // As Balsa 0.6 ran such replicas.
+    for pod in world.cluster.objects.values_mut().filter(|object| object["kind"] == "Pod") {
+        pod["spec"]["containers"][0]["volumeMounts"] = objects::json!([]);
+        pod["metadata"]["annotations"][objects::compose::DECLARED_VOLUMES] = "image".into();
+    }
     check(world, &[&two.replace("[a]", "[b]")], "", "failed its data in /data is in no volume");
 }
 
@@ -336,4 +343,19 @@ fn a_missing_variable_of_a_disabled_profile_blocks_no_deploy() {
     let child = "child: {extends: tool, profiles: !reset []}";
     check(world, &[WEB, tool, child], "", "failed the files use KEY");
     check(world, &[&WEB.replace("[a]", "[b]"), tool], "", "ok");
+}
+
+#[test]
+fn replicas_get_no_volume_that_ends_with_their_pods() {
+    let world = &mut world();
+    for count in ["scale: 2", "deploy: {mode: global}"] {
+        let replicated = DB.replacen('{', &format!("{{{count}, "), 1);
+        check(
+            world,
+            &[&replicated],
+            "",
+            "failed db: each of its replicas would lose its data in the image's VOLUME /data",
+        );
+        check(world, &[&replicated.replacen('{', "{tmpfs: [/data], ", 1)], "--dry-run", "ok");
+    }
 }
