@@ -70,6 +70,13 @@ impl Project<'_> {
     }
 
     fn a_reader_sees_no_value(&self) {
+        let has_key = "[/busybox, grep, -q, 'KEY=${KEY}', /proc/self/environ]";
+        let check = has_key.replace('[', "[CMD, ");
+        let keys = format!("healthcheck: {{test: {check}}}, post_start: [{{command: {has_key}}}], labels: {{a: $KEY}}");
+        self.write(&FILE.replace("expose:", &format!("{keys}, expose:")), "two");
+        self.in_production("deploy", "web", 0, "labels: a has the value of a variable");
+        assert!(!self.cluster.words("-n shop get all,events -o json").unwrap().contains("second-key"));
+        self.write(FILE, "two");
         self.balsa("kubeconfig --role reader --name reader --out ../reader", 0);
         for command in ["ps", "logs", "history"] {
             assert!(!self.balsa(&format!("app {command} {PRODUCTION} --kubeconfig ../reader"), 0).contains("-key"));

@@ -1,78 +1,131 @@
 //! Keeps the values of variables out of a pod's spec, which a user without access to Secrets can read. Pure.
 
-use super::Model;
 use super::release::short_digest;
 use super::service::Translated;
+use super::{Model, Variables, words};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::compose::HIDDEN_WORDS;
 use objects::views::{Container, Deployment};
 use objects::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// With a number, the variable that has a hidden word.
 const VARIABLE: &str = "BALSA_ARGUMENT_";
 /// Between the name of a workload and the digest, in the name of the Secret that has the words.
 const INFIX: &str = "-arguments-";
-/// A shorter value, such as `1` or `true`, also occurs in other text.
-pub const HIDDEN_BYTES_MIN: usize = 6;
+/// The keys of a service that have a command, apart from its health check.
+const KEYS: [&str; 4] = ["command", "entrypoint", "post_start", "pre_stop"];
 
-struct Hider<'a> {
-    /// A command that is written as one line is split at the spaces of a value.
-    pieces: Vec<&'a str>,
+#[derive(Default)]
+struct Hider {
+    /// The words that differ from what the file writes.
+    interpolated: BTreeSet<String>,
     data: Map<String, Value>,
+    /// A probe or a hook has a word that only the worker can reveal.
+    needs_worker: bool,
 }
 
-impl Hider<'_> {
-    /// Returns the name of the variable that has the word, if it contains a value. Dollar signs are doubled in `word`.
-    fn hide(&mut self, word: &str) -> Option<String> {
-        let plain = word.replace("$$", "$");
-        if !self.pieces.iter().any(|piece| plain.contains(piece)) {
-            return None;
+fn words_at<'a>(container: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+    container.pointer_mut(pointer).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+}
+
+impl Hider {
+    /// A text is either one word, or a line of them.
+    fn find_interpolated(&mut self, value: &Value, variables: &Variables) {
+        match value {
+            Value::Array(items) => items.iter().for_each(|item| self.find_interpolated(item, variables)),
+            Value::Object(keys) => keys.values().for_each(|inner| self.find_interpolated(inner, variables)),
+            Value::String(text) => {
+                let Some(written) = variables.written.get(text) else { return };
+                let [all, literal] =
+                    [text, written].map(|line| BTreeSet::from_iter(words::split(line).unwrap_or_default()));
+                self.interpolated.extend(all.difference(&literal).chain([text]).cloned());
+            }
+            _ => {}
         }
+    }
+
+    /// Returns the name of the variable that has the text.
+    fn store(&mut self, text: &str) -> String {
         let name = format!("{VARIABLE}{}", self.data.len());
-        self.data.insert(name.clone(), BASE64_STANDARD.encode(plain).into());
-        Some(name)
+        self.data.insert(name.clone(), BASE64_STANDARD.encode(text).into());
+        name
     }
 
-    fn hide_words(&mut self, container: &mut Value) {
-        for field in ["command", "args"] {
-            for word in container.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
-                if let Some(name) = self.hide(word.as_str().unwrap_or_default()) {
-                    *word = format!("$({name})").into();
-                }
+    /// `dollar` is how the words have a dollar sign. Returns whether one was hidden.
+    fn hide_words(&mut self, words: &mut [Value], dollar: &str) -> bool {
+        let n_before = self.data.len();
+        for word in words {
+            let plain = word.as_str().unwrap_or_default().replace(dollar, "$");
+            if self.interpolated.contains(&plain) {
+                *word = format!("$({})", self.store(&plain)).into();
             }
         }
+        self.data.len() > n_before
     }
 
-    /// The worker expands no variable of a Secret in a probe, so only a shell can read the line.
-    fn hide_shell_probes(&mut self, container: &mut Value) {
-        for pointer in ["/readinessProbe/exec/command", "/startupProbe/exec/command"] {
-            let Some(words) = container.pointer_mut(pointer).and_then(Value::as_array_mut) else { continue };
-            if let [shell, flag, line] = words.as_mut_slice()
-                && shell.as_str().is_some_and(|shell| shell.ends_with("sh"))
-                && flag == "-c"
-                && let Some(name) = self.hide(line.as_str().unwrap_or_default())
-            {
-                *line = format!("eval \"${name}\"").into();
+    /// The shell of a health check reads its own line, which Compose can have joined from several texts.
+    fn hide_probe(&mut self, words: &mut [Value]) {
+        if let [shell, flag, line] = words
+            && shell == "/bin/sh"
+            && flag == "-c"
+        {
+            if !self.interpolated.is_empty() {
+                let plain = line.as_str().unwrap_or_default().replace("$$", "$");
+                *line = format!("eval \"${}\"", self.store(&plain)).into();
             }
+        } else {
+            self.needs_worker |= self.hide_words(words, "$$");
+        }
+    }
+}
+
+/// A label becomes an annotation, which cannot refer to a Secret.
+fn remove_labels(service: &mut Translated, model: &Model) {
+    let keys = |key: &str| model.service(&service.parts.service).get(key).and_then(Value::as_object);
+    for (key, value) in keys("labels").into_iter().flatten() {
+        let text = value.as_str().unwrap_or_default();
+        let has_value = [text, &format!("{key}={text}")].iter().any(|one| model.variables.written.contains_key(*one));
+        let is_public = keys("annotations").is_some_and(|annotations| annotations.contains_key(key));
+        let annotations = Deployment::edit(&mut service.workload).spec().template().metadata().annotations();
+        if has_value && !is_public && annotations.members_mut().remove(key).is_some() {
+            service.parts.unsupported.push(format!(
+                "labels: {key} has the value of a variable, and is left out; if it is no secret, move it to `annotations`"
+            ));
         }
     }
 }
 
 pub(crate) fn hide(service: &mut Translated, model: &Model) {
-    let used = model.variables.used.iter().filter(|name| *name != "COMPOSE_PROJECT_NAME");
-    let values = used.filter_map(|name| model.variables.values.get(name));
-    let pieces = values.flat_map(|value| value.split_whitespace().chain([value.as_str()]));
-    let mut hider =
-        Hider { pieces: pieces.filter(|piece| piece.len() >= HIDDEN_BYTES_MIN).collect(), data: Map::new() };
+    remove_labels(service, model);
+    let mut hider = Hider::default();
+    let definition = model.service(&service.parts.service);
     let containers = Deployment::edit(&mut service.workload).spec().template().spec().containers();
     let Some(container) = containers.iter_mut().next() else { return };
-    hider.hide_words(container);
-    hider.hide_shell_probes(container);
+    let health_check = definition.get("healthcheck").and_then(|check| check.get("test"));
+    health_check.into_iter().for_each(|test| hider.find_interpolated(test, &model.variables));
+    for pointer in ["/readinessProbe/exec/command", "/startupProbe/exec/command"] {
+        hider.hide_probe(words_at(container, pointer));
+    }
+    KEYS.iter()
+        .filter_map(|key| definition.get(*key))
+        .for_each(|value| hider.find_interpolated(value, &model.variables));
+    for pointer in ["/command", "/args"] {
+        hider.hide_words(words_at(container, pointer), "$$");
+    }
+    for pointer in ["/lifecycle/postStart/exec/command", "/lifecycle/preStop/exec/command"] {
+        hider.needs_worker |= hider.hide_words(words_at(container, pointer), "$");
+    }
     if hider.data.is_empty() {
         return;
     }
     let data = Value::from(hider.data);
     let name = format!("{}{INFIX}{}", service.parts.name, short_digest(&data));
     Container::edit(container).env_from().push(json!({"secretRef": {"name": name}}));
+    if hider.needs_worker {
+        let metadata = Deployment::edit(&mut service.workload).spec().template().metadata();
+        metadata.annotations().insert(HIDDEN_WORDS, name.as_str());
+    }
     service.parts.objects.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}));
 }
 

@@ -3,7 +3,6 @@
 use crate::object::{self, PROJECT};
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use compose::arguments::HIDDEN_BYTES_MIN;
 use compose::release::{SERVICE, VERSION, short_digest};
 use objects::views::{Container, EnvFromSource, Object, PodTemplateSpec};
 use objects::{Value, ValueExt, json};
@@ -12,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Between the name of a workload and the digest, in the name of its Secret.
 const INFIX: &str = "-variables-";
+/// A shorter value, such as `1` or `true`, also occurs in other text.
+pub(crate) const HIDDEN_BYTES_MIN: usize = 6;
 
 /// It has no `Debug`, so that no value is printed by mistake.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -17,6 +17,8 @@ pub const FILES_DIRECTORY: &str = "/files";
 pub const DECLARED_VOLUMES: &str = "balsa.dev/declared-volumes";
 /// The reason of the event for such a `VOLUME` in an `emptyDir`.
 pub const UNKEPT_VOLUME: &str = "VolumeNotPersistent";
+/// On a pod: a Secret that it uses. In the command of a probe or a hook, the word `$(KEY)` stands for the value of that key.
+pub const HIDDEN_WORDS: &str = "balsa.dev/hidden-words";
 /// On a pod: a label, a scheduling gate, and an annotation with a JSON list of `Dependency`.
 pub const DEPENDS_ON: &str = "balsa.dev/depends-on";
 pub const DEPENDENCIES_MAX: usize = 64;

@@ -3,7 +3,7 @@
 //! A worker lists those that it has among its capabilities. The scheduler avoids a node that lacks one, and a pod that
 //! is bound to such a node anyway is kept from its worker.
 
-use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM, FILL_FROM_IMAGE, USER};
+use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM, FILL_FROM_IMAGE, HIDDEN_WORDS, USER};
 use crate::images::is_built_in;
 use crate::strategy::Objects;
 use crate::views::{Pod, RuntimeClass, VolumeMount};
@@ -28,6 +28,7 @@ pub enum Feature {
     ImageContents,
     /// A volume gets the files of an image that no container runs.
     FileImages,
+    HiddenWords,
     /// The pod holds a claim for `balsa volume copy`.
     VolumeCopies,
     /// An image of the built-in registry.
@@ -53,6 +54,7 @@ impl Feature {
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::ImageContents => "image-contents".into(),
             Feature::FileImages => "file-images".into(),
+            Feature::HiddenWords => "hidden-words".into(),
             Feature::VolumeCopies => "volume-copies".into(),
             Feature::BuiltInImages => "built-in-images".into(),
             Feature::Handler(name) => format!("handler/{name}").into(),
@@ -77,6 +79,7 @@ impl fmt::Display for Feature {
             Feature::FileImages => {
                 f.write_str("volumes with the files of another image (needs a worker with containerd)")
             }
+            Feature::HiddenWords => f.write_str("a Secret in the command of a probe or a hook (needs Balsa 0.7)"),
             Feature::VolumeCopies => f.write_str("balsa volume copy (needs a worker with containerd)"),
             Feature::BuiltInImages => {
                 f.write_str("images from balsa.internal (needs a worker with containerd; run `balsa doctor` there)")
@@ -121,6 +124,7 @@ pub fn of_spec(pod: Pod) -> Vec<Feature> {
             [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| annotations.get(key).is_some()),
         ),
         (Feature::FileImages, annotations.get(FILL_FROM).is_some()),
+        (Feature::HiddenWords, annotations.get(HIDDEN_WORDS).is_some()),
         (Feature::VolumeCopies, containers.iter().any(|container| container.image() == COPY_IMAGE)),
         (
             Feature::BuiltInImages,

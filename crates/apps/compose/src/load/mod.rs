@@ -362,6 +362,7 @@ impl Loader {
         variables.unset.append(&mut scope.unset);
         variables.unset_by_service.append(&mut scope.unset_by_service);
         variables.used.append(&mut scope.used);
+        variables.written.append(&mut scope.written);
         Ok(model)
     }
 

@@ -19,6 +19,10 @@ pub struct Variables {
     pub(crate) service: String,
     /// Names that were used with a value.
     pub(crate) used: BTreeSet<String>,
+    /// Each text of the files that has the value of a variable, with the way in which it is written.
+    pub(crate) written: BTreeMap<String, String>,
+    /// Whether the text that is being interpolated is one of these.
+    has_value: bool,
 }
 
 fn name_length(text: &str) -> usize {
@@ -92,6 +96,7 @@ impl Variables {
         let (operation, rejects_empty) = rest.strip_prefix(':').map_or((rest, false), |rest| (rest, true));
         let value = self.values.get(name).filter(|value| !(rejects_empty && value.is_empty())).cloned();
         self.used.extend(value.is_some().then(|| name.to_string()));
+        self.has_value |= value.is_some() && name != "COMPOSE_PROJECT_NAME";
         match (operation.split_at_checked(1), value) {
             _ if name.is_empty() => bail!("${{{expression}}} has no variable name; write $$ for a dollar sign"),
             (None | Some(("-" | "?", _)), Some(value)) => Ok(value),
@@ -134,7 +139,14 @@ impl Variables {
     /// Interpolates every string, but no key.
     pub(crate) fn expand_all(&mut self, value: &mut Value, path: &str) -> Result<()> {
         match value {
-            Value::String(text) => *text = self.expand_nested(text, 0).with_context(|| path.to_string())?,
+            Value::String(text) => {
+                self.has_value = false;
+                let expanded = self.expand_nested(text, 0).with_context(|| path.to_string())?;
+                let written = std::mem::replace(text, expanded);
+                if self.has_value {
+                    self.written.insert(text.clone(), written);
+                }
+            }
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.expand_all(item, path))?,
             Value::Object(fields) => {
                 for (key, inner) in fields {

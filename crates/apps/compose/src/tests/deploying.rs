@@ -346,4 +346,27 @@ fn no_pod_has_the_value_of_a_variable_in_its_spec() {
     let secret = find(&release, "Secret", "r-arguments");
     let revealed = Vec::from_iter(words.iter().map(|word| arguments::reveal(word.as_str().unwrap(), &secret)));
     assert_eq!(revealed, ["redis", "--pass=hunter$2", "-p", "80"]);
+    assert!(words[0] == "redis" && words[2] == "-p", "{words:?}");
+}
+
+#[test]
+fn a_short_value_is_hidden_in_every_command_and_label() {
+    for (keys, needs_worker) in [
+        ("command: [run, '--pin=${PIN}']", false),
+        ("entrypoint: run --pin=$PIN", false),
+        ("healthcheck: {test: [CMD-SHELL, ping, '${PIN}']}", false),
+        ("healthcheck: {test: [CMD, ping, '${PIN}']}", true),
+        ("post_start: [{command: 'login ${PIN}'}]", true),
+        ("pre_stop: [{command: [logout, '${PIN}']}]", true),
+        ("labels: {key: '${PIN}'}", false),
+        ("labels: ['key=${PIN}']", false),
+    ] {
+        let file = format!("services: {{r: {{image: r, restart: always, {keys}}}}}");
+        // A line loses the quotes of a value.
+        let model = model(&[("compose.yaml", &file), (".env", r#"PIN='"é"!'"#)]);
+        let (_, release) = deployed_to(&Inventory::default(), model, "", Value::Null).unwrap();
+        let workload = find(&release, "Deployment", "r");
+        assert!(!workload.to_string().contains('é'), "{keys}: {workload}");
+        assert_eq!(workload.to_string().contains(objects::compose::HIDDEN_WORDS), needs_worker, "{keys}");
+    }
 }

@@ -288,6 +288,7 @@ pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, ha
         (Feature::StopSignal, runtime.stop_signals),
         (Feature::ImageContents, runtime.copies),
         (Feature::FileImages, runtime.copies && options.image_source.is_some()),
+        (Feature::HiddenWords, true),
         (Feature::VolumeCopies, runtime.copies),
         (Feature::BuiltInImages, options.image_source.is_some()),
     ];

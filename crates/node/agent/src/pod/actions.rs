@@ -2,6 +2,7 @@
 
 use super::NotStarted;
 use super::{Event, Task, boot, fence, twins};
+use crate::probes::command::{Executor, HiddenWords};
 use crate::probes::{hook, probe};
 use crate::{logs, network};
 use objects::resources::Limits;
@@ -189,12 +190,14 @@ impl Task<'_> {
     fn probe(&mut self, container: String, id: String, kind: ProbeKind, world: &World) -> Effect {
         let (shared, spec, ip, uid) =
             (self.shared.clone(), self.container(&container), self.ip(world), self.uid.clone());
+        let hidden = HiddenWords::of(&self.assignment);
         self.spawn(async move {
             // A pod cannot respond while it is paused for a copy of its volume.
             let is_paused = || shared.volumes.paused.contains(&uid);
             let mut answer = Answer::Unasked;
             if !is_paused() {
-                answer = probe::ask(&*shared.options.runtime, &spec, &id, kind, &ip).await;
+                let executor = Executor { runtime: &*shared.options.runtime, id: &id, hidden: &hidden };
+                answer = probe::ask(executor, &spec, kind, &ip).await;
             }
             if is_paused() {
                 answer = Answer::Unasked;
@@ -209,8 +212,10 @@ impl Task<'_> {
 
     fn hook(&mut self, container: String, id: String, (kind, within): (HookKind, Duration), world: &World) -> Effect {
         let (runtime, spec, ip) = (self.shared.options.runtime.clone(), self.container(&container), self.ip(world));
+        let hidden = HiddenWords::of(&self.assignment);
         self.spawn(async move {
-            let result = hook::carry_out(&*runtime, &spec, &id, (kind, within), &ip).await;
+            let executor = Executor { runtime: &*runtime, id: &id, hidden: &hidden };
+            let result = hook::carry_out(executor, &spec, (kind, within), &ip).await;
             Event::Hooked { container, id, kind, result }
         });
         Effect::Later

@@ -1,23 +1,22 @@
 //! Carrying out lifecycle hooks.
 
+use crate::probes::command::Executor;
 use crate::probes::http_get::{self, Target};
 use crate::probes::probe;
 use objects::{Value, ValueExt};
 use podlife::HookKind;
-use runtime::Runtime;
 use std::time::Duration;
 
 /// Runs a hook to its end, for at most `within`; `Err` holds why it failed.
 pub(crate) async fn carry_out(
-    runtime: &dyn Runtime,
+    executor: Executor<'_>,
     container: &Value,
-    id: &str,
     (kind, within): (HookKind, Duration),
     pod_ip: &str,
 ) -> Result<(), String> {
     let hook = podlife::hook(container, kind);
     if !hook.at("exec").is_null() {
-        return exec(runtime, id, hook.items("exec.command"), within).await;
+        return exec(executor, hook.items("exec.command"), within).await;
     }
     let done = async {
         match hook.at("sleep") {
@@ -37,8 +36,8 @@ pub(crate) async fn carry_out(
     tokio::time::timeout(within, done).await.unwrap_or_else(|_| late())
 }
 
-async fn exec(runtime: &dyn Runtime, id: &str, command: &[Value], within: Duration) -> Result<(), String> {
-    match probe::run(runtime, id, command, within).await.map_err(|error| error.to_string())? {
+async fn exec(executor: Executor<'_>, command: &[Value], within: Duration) -> Result<(), String> {
+    match executor.run(command, within).await.map_err(|error| error.to_string())? {
         (0, _) => Ok(()),
         (code, said) => Err(format!("command {} exited with {code}: {said}", Value::from(command))),
     }

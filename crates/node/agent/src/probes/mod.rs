@@ -1,5 +1,6 @@
 //! Probes and lifecycle hooks.
 
+pub(crate) mod command;
 mod dial;
 pub(crate) mod grpc_probe;
 pub(crate) mod hook;

@@ -1,14 +1,11 @@
 //! Carrying out probes; and what hooks share with them.
 
+use crate::probes::command::Executor;
 use crate::probes::http_get::{self, Target};
 use objects::views::GRPCAction;
 use objects::{Value, ValueExt};
 use podlife::{Answer, ProbeKind};
-use runtime::Runtime;
 use std::time::Duration;
-
-/// How much of what a command said is told when it failed, in bytes.
-const SAID_MAX: usize = 1024;
 
 /// The port a probe or a hook names: a number, or the name of one of the container's ports.
 pub(crate) fn port(container: &Value, port: &Value) -> Result<u16, String> {
@@ -24,13 +21,13 @@ pub(crate) fn port(container: &Value, port: &Value) -> Result<u16, String> {
 }
 
 /// Asks once.
-pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind: ProbeKind, pod_ip: &str) -> Answer {
+pub(crate) async fn ask(executor: Executor<'_>, container: &Value, kind: ProbeKind, pod_ip: &str) -> Answer {
     let probe = container.at(kind.field());
     let seconds = probe.at("timeoutSeconds").as_u64().unwrap_or(1).max(1);
     let timeout = Duration::from_secs(seconds);
     if !probe.at("exec").is_null() {
         return match expanded(container, probe.items("exec.command")) {
-            Ok(command) => exec(runtime, id, &command, timeout).await,
+            Ok(command) => exec(executor, &command, timeout).await,
             Err(why) => Answer::Failed(why),
         };
     }
@@ -59,21 +56,8 @@ fn expanded(container: &Value, command: &[Value]) -> Result<Vec<Value>, String> 
     command.iter().map(|word| scope.expand(word.as_str().unwrap_or("")).map(Value::from)).collect()
 }
 
-/// Runs a command in a container: its exit code, and the beginning of what it said.
-pub(crate) async fn run(
-    runtime: &dyn Runtime,
-    id: &str,
-    command: &[Value],
-    within: Duration,
-) -> Result<(i32, String), runtime::Error> {
-    let command: Vec<String> = command.iter().map(|word| word.as_str().unwrap_or("").to_string()).collect();
-    let output = runtime.exec_sync(id, &command, within).await?;
-    let said = &output.output[..output.output.len().min(SAID_MAX)];
-    Ok((output.code, String::from_utf8_lossy(said).into_owned()))
-}
-
-async fn exec(runtime: &dyn Runtime, id: &str, command: &[Value], timeout: Duration) -> Answer {
-    match run(runtime, id, command, timeout).await {
+async fn exec(executor: Executor<'_>, command: &[Value], timeout: Duration) -> Answer {
+    match executor.run(command, timeout).await {
         Ok((0, _)) => Answer::Passed,
         Ok((_, said)) => Answer::Failed(said),
         Err(runtime::Error::Unreachable(_)) => Answer::Unasked,
