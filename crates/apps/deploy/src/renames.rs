@@ -8,7 +8,9 @@ use crate::object::{self, LiveState, name};
 use crate::release::ReleaseSpec;
 use crate::render::DesiredState;
 use compose::label;
+use inventory::pods;
 use objects::Value;
+use objects::views::Job;
 use std::collections::BTreeMap;
 
 /// The new name of each service by its old one, both as the file writes them.
@@ -88,6 +90,26 @@ fn belongings(old: &Value, spec: &ReleaseSpec, earlier: &ReleaseSpec, live: Live
     all
 }
 
+/// Why `old` cannot become `new`.
+fn cannot_follow(old: &Value, new: &str, spec: &ReleaseSpec, live: LiveState) -> Option<String> {
+    let old_name = name(old);
+    let runs_once = |one: &Value| object::is_job(one) && Job::of(one).spec().backoff_limit() == Some(0);
+    let is_script = spec.workload(new).is_some_and(runs_once) && !spec.is_awaited(new);
+    if has_variables_of_kubectl(old) {
+        Some(format!(
+            "{old_name} has variables from kubectl, which a rename would lose; remove them, and store them with `balsa app env set`"
+        ))
+    } else if is_script && runs_once(old) && !object::has_condition(old, "Failed") {
+        Some(format!(
+            "{old_name} runs only once, and would run again as {new}. Keep its name, or remove x-balsa-renamed-from to run it as a new service"
+        ))
+    } else if object::is_task(old) && live.pods(old_name).any(|pod| !pods::has_finished(pod)) {
+        Some(format!("{old_name} has an active run, which a rename would stop; deploy again when it has ended"))
+    } else {
+        None
+    }
+}
+
 /// With `removes_orphans`, the user has confirmed that the services which have left the file are removed.
 pub(crate) fn obstacles(
     wanted: &DesiredState,
@@ -101,12 +123,8 @@ pub(crate) fn obstacles(
     let mut obstacles = Vec::new();
     for old in live.own(&object::WORKLOADS).filter(|old| spec.workload(name(old)).is_none()) {
         let old_name = name(old);
-        if wanted.predecessors.values().any(|renamed| renamed == old_name) {
-            if has_variables_of_kubectl(old) {
-                obstacles.push(format!(
-                    "{old_name} has variables from kubectl, which a rename would lose; remove them, and store them with `balsa app env set`"
-                ));
-            }
+        if let Some((new, _)) = wanted.predecessors.iter().find(|(_, renamed)| *renamed == old_name) {
+            obstacles.extend(cannot_follow(old, new, spec, live));
             continue;
         }
         let lost = belongings(old, spec, earlier, live).join(", ");

@@ -296,6 +296,24 @@ fn a_task_has_the_image_and_the_variables_of_the_current_release() {
 }
 
 #[test]
+fn a_rename_neither_repeats_a_script_nor_stops_a_run() {
+    let world = &mut world();
+    let seed = "seed: {build: web, command: [migrate], restart: 'no'}";
+    let task = "task: {build: web, x-balsa-schedule: '0 3 * * *'}";
+    let renamed = |service: &str| {
+        format!("new_{}", service.replacen('{', &format!("{{x-balsa-renamed-from: {}, ", &service[..4]), 1))
+    };
+    check(world, &[WEB, seed, task], "", "ok");
+    check(world, &[WEB, &renamed(seed), task], "", "failed would run again as new-seed");
+    let metadata = objects::json!({"namespace": "shop", "name": "run", "labels": {compose::NAME: "task"}});
+    let run = objects::json!({"kind": "Pod", "metadata": metadata, "status": {"phase": "Running"}});
+    world.cluster.objects.insert("Pod shop/run".into(), run.clone());
+    check(world, &[WEB, seed, &renamed(task)], "", "failed task has an active run");
+    world.cluster.remove(&run);
+    check(world, &[WEB, seed, &renamed(task)], "", "ok Create CronJob shop/new-task");
+}
+
+#[test]
 fn what_belongs_to_a_service_follows_its_rename_or_the_deploy_is_rejected() {
     let world = &mut world();
     check(world, &[WEB, DB], "--host=shop.test=web:80 --env=web:VALUE=stored --health-path=/up", "ok");

@@ -50,12 +50,14 @@ impl Tracked {
         all.into_iter().map(|entrance| (entrance.clone(), world.page(self.name(), &entrance))).collect()
     }
 
-    /// States each rename since the last deploy, unless one of its names belongs to another service.
+    /// States each rename since the last deploy, unless one of its names belongs to another service. A script cannot
+    /// be renamed, so it becomes a new service.
     pub(super) fn state_renames(&mut self) {
         let Some(old) = self.deployed.last() else { return };
         let names = BTreeSet::from_iter(self.files.services.keys().cloned());
         for (name, service) in &mut self.files.services {
             service.renamed_from = match old.by_id(service.id) {
+                _ if service.role == Role::Script => None,
                 Some((earlier, _)) if !names.contains(earlier) && !old.services.contains_key(name) => {
                     Some(earlier.clone())
                 }
