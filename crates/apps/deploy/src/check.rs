@@ -55,7 +55,7 @@ pub(crate) fn pod_of(workload: &Value) -> Value {
 pub(crate) async fn try_pod(project: &Project, live: LiveState<'_>, trial: Trial<'_>) -> Result<TryPodResponse> {
     let (pod, node) = (trial.pod.to_string().into(), trial.node.into());
     let request = TryPodRequest { namespace: namespace(live).into(), pod, node, skip_image: trial.skips_image };
-    let client = project.cluster.grpc();
+    let client = project.cluster.rest.grpc();
     let response = client.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await;
     response.map_err(|error| anyhow!("its pod would be rejected: {error}"))
 }
@@ -63,7 +63,7 @@ pub(crate) async fn try_pod(project: &Project, live: LiveState<'_>, trial: Trial
 /// A failure counts as an unchecked node, so that the guard stays closed.
 pub(crate) async fn clients(project: &Project) -> ClientsResponse {
     let request = ClientsRequest { namespace: project.namespace.clone() };
-    let client = project.cluster.grpc();
+    let client = project.cluster.rest.grpc();
     let response = client.call(async |channel| ObserveClient::new(channel).clients(request.clone()).await).await;
     response.unwrap_or_else(|error| {
         let unchecked_nodes = [("the nodes".into(), error.to_string())].into();
@@ -118,7 +118,7 @@ impl Checker<'_> {
     async fn predict(&self, objects: &[Value]) -> Result<Vec<Placement>, String> {
         let objects = objects.iter().map(|object| object.to_string().into()).collect();
         let request = PlanRequest { namespace: self.live.namespace.into(), objects };
-        let grpc = self.project.cluster.grpc();
+        let grpc = self.project.cluster.rest.grpc();
         let plan = grpc.call(async |channel| ObserveClient::new(channel).plan(request.clone()).await);
         plan.await.map(|plan| plan.placements).map_err(|error| error.to_string())
     }

@@ -8,7 +8,6 @@ use crate::ports::Pool;
 use crate::release::History;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::rest::{self, JSON, Rest};
-use client::Client;
 use compose::{Located, Source};
 use http::{Method, StatusCode};
 use image_build::Remote;
@@ -62,12 +61,6 @@ impl Cluster {
         let rest = Rest::of(access, REQUEST_MAX)?;
         let address = target::connect(&rest, access).await?;
         Ok(Cluster { address, registry: Remote::new(&rest.access())?, rest })
-    }
-
-    pub(crate) fn grpc(&self) -> Client {
-        let access = self.rest.access();
-        let patience = client::Patience { answer: std::time::Duration::from_secs(1_800), ..client::Patience::once() };
-        Client::with_patience(access.clone(), patience).with_login(cli_support::kubeconfig::login(&access))
     }
 
     pub(crate) async fn create(&self, path: &str, object: &Value) -> Result<Value> {

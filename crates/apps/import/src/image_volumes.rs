@@ -4,7 +4,6 @@ use crate::Target;
 use crate::report::Report;
 use anyhow::{Context, Result, bail};
 use cli_support::progress::Progress;
-use client::{Client, Patience};
 use compose::{Model, Translation, label};
 use image_build::{Remote, Settings};
 use inventory::entry::{Action, Category, Entry};
@@ -17,23 +16,19 @@ use protos::observe::TryPodRequest;
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::try_pod_response::Image;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-const PULL_TIME_MAX: Duration = Duration::from_mins(30);
 
 /// A node pulls the image if it lacks it.
 async fn inspect(target: &Target, namespace: &str, template: PodTemplateSpec<'_>) -> Result<Settings> {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "import-trial"}, "spec": template.spec()});
     let request =
         TryPodRequest { namespace: namespace.into(), pod: pod.to_string().into(), ..TryPodRequest::default() };
-    let access = target.rest.access();
-    let client = Client::with_patience(access.clone(), Patience { answer: PULL_TIME_MAX, ..Patience::once() })
-        .with_login(cli_support::kubeconfig::login(&access));
+    let client = target.rest.grpc();
     let response = client.call(async |channel| ObserveClient::new(channel).try_pod(request.clone()).await).await?;
     match response.image.context("the master reported no result")? {
         Image::Pulled(pulled) => serde_json::from_slice(&pulled.settings).context("its configuration is not valid"),
         Image::BuiltIn(name) => {
-            let (.., settings) = Remote::new(&access)?.inspect(&name.parse()?).await?.context("it does not exist")?;
+            let (.., settings) =
+                Remote::new(&target.rest.access())?.inspect(&name.parse()?).await?.context("it does not exist")?;
             Ok(settings)
         }
         Image::Failure(why) | Image::Unchecked(why) => bail!(why),

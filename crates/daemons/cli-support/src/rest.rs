@@ -4,7 +4,7 @@
 use crate::credentials::Credentials;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
-use client::{Access, Login};
+use client::{Access, Client, Login, Patience};
 use http::{Method, Response, StatusCode, header};
 use objects::Value;
 use objects::views::Status;
@@ -79,6 +79,13 @@ impl Rest {
         let mut access = self.credentials.access();
         access.servers.rotate_left(self.preferred.load(Ordering::Relaxed));
         access
+    }
+
+    /// A gRPC client of the same cluster. It waits as long as a node can take to pull an image.
+    pub fn grpc(&self) -> Client {
+        let access = self.access();
+        let patience = Patience { answer: Duration::from_mins(30), ..Patience::once() };
+        Client::with_patience(access.clone(), patience).with_login(crate::kubeconfig::login(&access))
     }
 
     /// Fails only if no server is available.

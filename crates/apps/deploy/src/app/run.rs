@@ -138,7 +138,7 @@ async fn wait(project: &Project, pod: &Value, timeout: Duration, is_reached: fn(
 async fn print_log(project: &Project, pod: &Value, follow: bool) -> Result<()> {
     let request =
         LogsRequest { namespace: project.namespace.clone(), pod: name(pod).into(), follow, ..LogsRequest::default() };
-    let mut client = cli_support::connection::objects_client(project.cluster.grpc().connect().await?);
+    let mut client = cli_support::connection::objects_client(project.cluster.rest.grpc().connect().await?);
     let failed = |status: tonic::Status| anyhow!("{}", status.message());
     let mut chunks = client.logs(request).await.map_err(failed)?.into_inner();
     while let Some(chunk) = chunks.message().await.map_err(failed)? {
