@@ -87,6 +87,9 @@ impl Project<'_> {
     fn a_credential_deploys_only_its_previews(&self) {
         self.balsa("app credential create ci --environment review --out ../ci", 0);
         let preview = "--kubeconfig ../ci --environment review/pr-1";
+        for command in ["deploy --dry-run", "app down"] {
+            self.prints(&format!("{command} {preview}"), 1, "the preview pr-1 does not exist");
+        }
         self.prints(&format!("deploy {preview}"), 0, "http://pr-1.test");
         assert_eq!(page(&address(self.cluster, "worker-1"), 80, "pr-1.test").unwrap(), "two");
         self.prints("deploy --environment review/app", 1, "is the namespace of review-app");

@@ -250,7 +250,9 @@ pub(crate) async fn deploy(args: &Args) -> Result<()> {
         "Deploying{services} to {place}the namespace {} of the cluster at {}",
         project.namespace, project.cluster.address
     );
-    if !args.dry_run {
+    if args.dry_run {
+        environment::require_readable_preview(&project.cluster, environment).await?;
+    } else {
         if let Some(preview) = environment.and_then(|environment| environment.preview.as_ref()) {
             eprintln!("The preview expires at {}", environment::request_preview(&project, preview).await?.rfc3339());
         }

@@ -88,6 +88,17 @@ async fn namespace_of_preview(project: &Project) -> Result<Option<Value>> {
     rest::document(&response).map(Some)
 }
 
+/// A credential for CI has no right in the namespace of a preview until that exists.
+pub(crate) async fn require_readable_preview(cluster: &Cluster, environment: Option<&Environment>) -> Result<()> {
+    let Some(Environment { preview: Some(preview), namespace, .. }) = environment else { return Ok(()) };
+    ensure!(
+        cluster.may_list(Kind::Deployment, namespace).await?,
+        "the preview {} does not exist, or you may not read it; a deploy without --dry-run creates it",
+        preview.name
+    );
+    Ok(())
+}
+
 /// Creates or prolongs a preview, and returns its expiry once its namespace can be used.
 pub(crate) async fn request_preview(project: &Project, preview: &Preview) -> Result<Timestamp> {
     let cluster = &project.cluster;

@@ -132,6 +132,7 @@ impl Scope {
         let environment = self.environment(located.as_ref())?;
         let cluster =
             environment::connect(&self.at, environment.as_ref().and_then(|own| own.cluster.as_deref())).await?;
+        environment::require_readable_preview(&cluster, environment.as_ref()).await?;
         let namespace = match (self.namespace.as_ref().or(environment.as_ref().map(|own| &own.namespace)), &located) {
             (Some(namespace), _) => namespace.clone(),
             (None, Some(located)) => cluster.namespace_of(located, None).await?,
