@@ -107,6 +107,24 @@ impl Planner<'_> {
         self.plan.obstacles.push(format!("{}: {remedy}", subject(present)));
     }
 
+    /// Replicas that a user has added stay, and could not start beside a pod that needs its volume alone.
+    fn check_not_scaled(&mut self, workload: &Value, present: &Value) {
+        let [wanted, stated, live] =
+            [workload, &merge::applied(present), present].map(|one| Workload::of(one).spec().replicas());
+        let is_scaled = wanted == stated && wanted <= Some(1) && live > Some(1);
+        if matches!(self.mode, Mode::Deploy { .. })
+            && is_scaled
+            && object::writes_data(workload)
+            && stops_first(workload)
+            && !stops_first(present)
+        {
+            let name = name(present);
+            self.plan.obstacles.push(format!(
+                "{name}: its volume allows only one replica; run `balsa app scale {name}=1` first, or mark the volume with `x-balsa-shared: true`"
+            ));
+        }
+    }
+
     /// A service whose volume passes to another one is deleted before either changes, so that the volume never has two writers.
     fn stop_earlier_writers(&mut self, workload: &Value) {
         let contents = &self.wanted.contents;
@@ -174,6 +192,7 @@ impl Planner<'_> {
         {
             self.may_change(present);
             self.check_not_stopped(present);
+            self.check_not_scaled(workload, present);
         }
         let keeps_pods = present.is_some_and(|present| object::version(present) == object::version(workload))
             && !(is_changed && is_job(workload));

@@ -271,6 +271,8 @@ fn a_service_on_a_shared_volume_updates_and_rolls_back_without_stopping() {
         assert_eq!(outcome.has_succeeded, has_succeeded, "{}", outcome.output);
         assert!(outcome.seen.iter().all(|(_, page)| page.is_some()) && site(world).starts_with("web 1 b"));
     }
+    world.cluster.objects.get_mut("Deployment shop/web").unwrap()["spec"]["replicas"] = 2.into();
+    check(world, &[&web.replace("shared: true", "shared: false")], "", "failed balsa app scale web=1");
 }
 
 #[test]
