@@ -48,6 +48,15 @@ fn kill(pid: &str) {
     assert!(Command::new("kill").args(["-9", pid]).status().unwrap().success(), "kill -9 {pid}");
 }
 
+fn a_pod_whose_phase_is_set_to_failed_stops(cluster: &Cluster) {
+    pod(cluster, "ended", "sleep 600", "");
+    eventually("the pod to start", || is_ready(&get(cluster, "ended")));
+    cluster.words(r#"patch pod ended --subresource=status -p {"status":{"phase":"Failed"}}"#).unwrap();
+    eventually("its container to stop", || {
+        get(cluster, "ended")["status"]["containerStatuses"][0]["state"]["terminated"].is_object()
+    });
+}
+
 /// Runs `scenario` with three new pods and removes them afterwards.
 fn with_three_pods(cluster: &Cluster, scenario: fn(&Cluster)) {
     assert!(cluster.apply(&deployment("web", 3, "")));
@@ -180,6 +189,7 @@ fn containers_are_restarted_probed_and_isolated() {
     std::thread::scope(|scope| {
         scope.spawn(|| a_killed_container_restarts_and_is_counted(&cluster));
         scope.spawn(|| failing_probes_restart_and_show(&cluster));
+        scope.spawn(|| a_pod_whose_phase_is_set_to_failed_stops(&cluster));
         scope.spawn(|| pods_have_their_own_network_files_and_limits(&cluster));
     });
 }

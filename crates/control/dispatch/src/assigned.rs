@@ -224,10 +224,11 @@ fn references(pod: Pod, view: &View) -> BTreeSet<Key> {
 }
 
 /// What the worker depends on of a pod: everything but its status, which is the worker's own, and the number of the
-/// report that the status is from.
+/// report that the status is from. Others can end a pod by its phase, so that counts too.
 fn fingerprint(pod: Pod) -> [u8; 32] {
     let (metadata, mut hash) = (pod.metadata(), Sha256::new());
     hash.update(pod.spec().encoded());
+    hash.update([u8::from(pod.status().phase().is_finished())]);
     hash.update(metadata.labels().encoded());
     hash.update(format!("{:?}", (metadata.deletion_timestamp(), metadata.deletion_grace_period_seconds())));
     for (key, value) in metadata.annotations().members().filter(|(key, _)| *key != intake::OBSERVATION) {

@@ -207,6 +207,7 @@ fn a_pod_is_sent_again_for_what_its_worker_depends_on() {
     };
     assert_eq!(change("status.phase", json!("Pending")), "+a");
     assert_eq!(change("status.phase", json!("Running")), "", "its status is the worker's own");
+    assert_eq!(change("status.phase", json!("Failed")), "+a", "others can end it");
     assert_eq!(
         change("metadata.annotations", json!({intake::OBSERVATION: "boot/1"})),
         "",

@@ -5,6 +5,7 @@ use crate::assigned::assignment::Assignment;
 use crate::assigned::kept::{self, Kept};
 use crate::connection::inbox::Inbox;
 use crate::{Shared, assigned::paths, connection::epoch, node, pod::broken, pod::sizes, volumes};
+use objects::views::Pod;
 use objects::{Event, Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
@@ -56,6 +57,12 @@ fn assign(shared: &Arc<Shared>, assignment: Assignment) {
     }
 }
 
+/// The status with which the cluster has ended a pod. Its controller then replaces it, so it must stop.
+fn final_status(known: Pod, told: Pod) -> Option<Value> {
+    let is_ended = told.status().phase().is_finished() && !known.status().phase().is_finished();
+    is_ended.then(|| told.status().to_value())
+}
+
 /// Starts the task of a pod, or tells it the news; returns whether there was any. A new pod is admitted, or failed,
 /// here.
 fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
@@ -66,8 +73,12 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         sizes::decide(shared, &pods, &mut assignment);
         return sender.send_if_modified(|known| {
             // What was observed here is newer than what the cluster has of it, and each report makes a revision.
+            let ended = final_status(Pod::of(&known.pod), Pod::of(&assignment.pod));
             for field in ["status", "metadata.resourceVersion"] {
                 assignment.pod.set(field, known.pod.at(field).clone());
+            }
+            if let Some(status) = ended {
+                Pod::edit(&mut assignment.pod).status().set(status);
             }
             assignment.stopped = known.stopped;
             assignment.evicted = known.evicted.clone();
@@ -287,6 +298,16 @@ mod tests {
     fn told(pod: &str, objects: &[&str]) -> pb::Assignment {
         let objects = objects.iter().map(|text| text.as_bytes().to_vec().into()).collect();
         pb::Assignment { pod: pod.as_bytes().to_vec().into(), objects, shared: Vec::new() }
+    }
+
+    #[test]
+    fn the_cluster_can_only_end_a_pod() {
+        for (known, told, expected) in
+            [("Running", "Pending", None), ("Running", "Failed", Some("Failed")), ("Succeeded", "Failed", None)]
+        {
+            let [known, told] = [known, told].map(|phase| json!({"status": {"phase": phase}}));
+            assert_eq!(final_status(Pod::of(&known), Pod::of(&told)), expected.map(|phase| json!({"phase": phase})));
+        }
     }
 
     #[test]

@@ -64,7 +64,11 @@ impl Task<'_> {
         self.reports.sequence += 1;
         // This comes first, because the masters can act on the report, for example by using the pod's place.
         self.remember(|assignment| {
-            Pod::edit(&mut assignment.pod).status().set(report.status.clone());
+            // The cluster can have ended the pod during this step.
+            let is_ended = Pod::of(&assignment.pod).status().phase().is_finished();
+            if !is_ended || PodStatus::of(&report.status).phase().is_finished() {
+                Pod::edit(&mut assignment.pod).status().set(report.status.clone());
+            }
             assignment.stopped = step.stopped;
         });
         self.shared.report(pb::PodStatus {
