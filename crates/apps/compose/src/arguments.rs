@@ -2,7 +2,7 @@
 
 use super::release::short_digest;
 use super::service::Translated;
-use super::{Model, Variables, words};
+use super::{Model, SECRETS_DIGEST, Variables, words};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::compose::HIDDEN_WORDS;
 use objects::views::{Container, Deployment};
@@ -15,6 +15,15 @@ const VARIABLE: &str = "BALSA_ARGUMENT_";
 const INFIX: &str = "-arguments-";
 /// The keys of a service that have a command, apart from its health check.
 const KEYS: [&str; 4] = ["command", "entrypoint", "post_start", "pre_stop"];
+
+/// What the digest in the name of the Secret stands for.
+#[derive(Clone, Copy)]
+pub(crate) enum Naming {
+    /// Each release keeps its own values.
+    Values,
+    /// An import deletes no Secret, so a new value must overwrite the old one.
+    Commands,
+}
 
 #[derive(Default)]
 struct Hider {
@@ -96,7 +105,7 @@ fn remove_labels(service: &mut Translated, model: &Model) {
     }
 }
 
-pub(crate) fn hide(service: &mut Translated, model: &Model) {
+pub(crate) fn hide(service: &mut Translated, model: &Model, naming: Naming) {
     remove_labels(service, model);
     let mut hider = Hider::default();
     let definition = model.service(&service.parts.service);
@@ -120,13 +129,21 @@ pub(crate) fn hide(service: &mut Translated, model: &Model) {
         return;
     }
     let data = Value::from(hider.data);
-    let name = format!("{}{INFIX}{}", service.parts.name, short_digest(&data));
+    let digest = match naming {
+        Naming::Values => short_digest(&data),
+        Naming::Commands => short_digest(container),
+    };
+    let name = format!("{}{INFIX}{digest}", service.parts.name);
     Container::edit(container).env_from().push(json!({"secretRef": {"name": name}}));
     if hider.needs_worker {
         let metadata = Deployment::edit(&mut service.workload).spec().template().metadata();
         metadata.annotations().insert(HIDDEN_WORDS, name.as_str());
     }
     service.parts.objects.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}));
+    if matches!(naming, Naming::Commands) {
+        let metadata = Deployment::edit(&mut service.workload).spec().template().metadata();
+        metadata.annotations().insert(SECRETS_DIGEST, service.parts.secrets_digest());
+    }
 }
 
 /// Whether a Secret of a workload has its hidden words.

@@ -334,7 +334,9 @@ impl Project<'_> {
 }
 
 pub fn translate(model: &Model, cluster: &Inventory, options: &Options) -> Result<Translation> {
-    translate_with(model, cluster, options, Pins::All, |_| {})
+    translate_with(model, cluster, options, Pins::All, |service| {
+        arguments::hide(service, model, arguments::Naming::Commands)
+    })
 }
 
 /// `adjust` changes each service after it is placed.

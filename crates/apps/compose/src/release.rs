@@ -8,7 +8,7 @@ use super::placement::Pins;
 use super::routes::{Route, only, tcp_ports};
 use super::service::{IMAGE_VOLUME, Translated};
 use super::sharing::is_exclusive;
-use super::{Model, NAME, Options, dockerfile, earlier_workload, object, running, tasks};
+use super::{Model, NAME, Options, arguments, dockerfile, earlier_workload, object, running, tasks};
 use anyhow::Result;
 use inventory::Inventory;
 use objects::compose::{Condition, DECLARED_VOLUMES, DEPENDS_ON, Dependency, MIN_READY_SECONDS, WorkloadKind};
@@ -244,7 +244,7 @@ fn modernize(service: &mut Translated, model: &Model, cluster: &Inventory) {
     }
     remove_unused_volume(workload, model.service(&service.parts.service));
     Deployment::edit(workload).spec().template().metadata().labels().insert(PROJECT_LABEL, super::label(&model.name));
-    super::arguments::hide(service, model);
+    arguments::hide(service, model, arguments::Naming::Values);
 }
 
 fn adjust(service: &mut Translated, model: &Model, additions: &Additions) {

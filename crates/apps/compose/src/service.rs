@@ -36,6 +36,14 @@ pub(crate) struct Parts {
     pub(crate) unsupported: Vec<String>,
 }
 
+impl Parts {
+    /// Makes a later import replace the pods if their environment or files have changed.
+    pub(crate) fn secrets_digest(&self) -> String {
+        let secrets = self.objects.iter().fold(Sha256::new(), |all, one| all.chain_update(one.at("data").to_string()));
+        BASE64_STANDARD.encode(secrets.finalize())
+    }
+}
+
 fn annotations(project: &Project, fields: &mut Fields, parts: &mut Parts) -> Result<Map<String, Value>> {
     let files = Vec::from_iter(fields.texts("label_file").into_iter().map(|path| json!({"path": path})));
     let mut labels = container::read_files(project.model, &Variables::default(), "label_file", files)?;
@@ -52,9 +60,7 @@ fn annotations(project: &Project, fields: &mut Fields, parts: &mut Parts) -> Res
             parts.unsupported.push(format!("labels: {key} is not a valid annotation key, and is ignored"));
         }
     }
-    // A later import replaces the pods if their environment or files have changed.
-    let secrets = parts.objects.iter().fold(Sha256::new(), |all, one| all.chain_update(one.at("data").to_string()));
-    all.insert(super::SECRETS_DIGEST.into(), BASE64_STANDARD.encode(secrets.finalize()).into());
+    all.insert(super::SECRETS_DIGEST.into(), parts.secrets_digest().into());
     Ok(all)
 }
 

@@ -14,6 +14,7 @@ fn write(directory: &Path, files: &[(&str, &str)]) {
     }
 }
 
+/// Leaves the values of variables in the commands, where the output of `docker compose config` has them.
 fn translated(source: &Path, cluster: &Inventory) -> Result<Translation> {
-    translate(&Model::read_with(source, Variables::default())?, cluster, &Options::default())
+    translate_with(&Model::read_with(source, Variables::default())?, cluster, &Options::default(), Pins::All, |_| {})
 }

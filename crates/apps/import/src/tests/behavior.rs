@@ -132,6 +132,18 @@ fn the_manifests_read_back_and_hide_secret_values() {
 }
 
 #[test]
+fn only_a_secret_has_the_value_of_a_variable_in_a_command_or_label() {
+    let file = "services: {a: {image: i, restart: always, command: 'run --pin=$PIN', labels: {key: $PIN}}}";
+    let [first, second] = ["PIN=hunter2", "PIN=rotated"]
+        .map(|variables| project(&[("compose.yaml", file), (".env", variables)], &Inventory::default()).unwrap());
+    let [manifests, later] = [&first, &second].map(|report| crate::manifests::yaml(report, false, false).unwrap());
+    assert!(!manifests.contains("hunter2") && manifests.contains("[BALSA_ARGUMENT_0]"), "{manifests}");
+    assert_eq!(manifests, later, "the new value overwrites the Secret, and no digest depends on it");
+    let workload = |report: &Report| objects_of(report).into_iter().find(|one| one["kind"] == "Deployment").unwrap();
+    assert_ne!(workload(&first), workload(&second), "the new value replaces the pods");
+}
+
+#[test]
 fn data_stays_in_its_claim_when_the_file_names_it_differently() {
     let import =
         |file: &str, present: Vec<Value>| project(&[("compose.yaml", file)], &present.into_iter().collect()).unwrap();
