@@ -5,7 +5,7 @@ use crate::target;
 use anyhow::Result;
 use cli_support::text::printable;
 use inventory::group_and_kind;
-use inventory::hold;
+use inventory::{hold, pods};
 use objects::views::Object;
 use objects::{Value, ValueExt};
 
@@ -27,7 +27,8 @@ pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Re
         }
         let mut body = target::body(object);
         Object::edit(&mut body).status().remove();
-        if !shows_secrets && let Some(Value::Object(all)) = body.pointer_mut("/spec/template/metadata/annotations") {
+        let annotations = pods::template_mut(&mut body).and_then(|pod| pod.pointer_mut("/metadata/annotations"));
+        if !shows_secrets && let Some(Value::Object(all)) = annotations {
             // A weak password could be guessed from its digest.
             all.remove(compose::SECRETS_DIGEST);
         }

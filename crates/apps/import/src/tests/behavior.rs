@@ -132,6 +132,14 @@ fn the_manifests_read_back_and_hide_secret_values() {
 }
 
 #[test]
+fn the_manifest_of_a_scheduled_service_has_no_digest_of_its_secrets() {
+    let file = "services: {a: {image: i, environment: {KEY: weak}, x-balsa-schedule: '0 3 * * *'}}";
+    let report = project(&[("compose.yaml", file)], &Inventory::default()).unwrap();
+    let manifests = crate::manifests::yaml(&report, false, false).unwrap();
+    assert!(manifests.contains("CronJob") && !manifests.contains(SECRETS_DIGEST), "{manifests}");
+}
+
+#[test]
 fn only_a_secret_has_the_value_of_a_variable_in_a_command_or_label() {
     let file = "services: {a: {image: i, restart: always, command: 'run --pin=$PIN', labels: {key: $PIN}}}";
     let [first, second] = ["PIN=hunter2", "PIN=rotated"]
