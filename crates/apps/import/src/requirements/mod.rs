@@ -163,6 +163,8 @@ impl Checker<'_> {
         let (own, (key, value)) = (Object::of(policy).namespace(), netplan::PROXY_LABEL);
         let [dns, proxy] =
             [json!({"k8s-app": "kube-dns"}), json!({key: value})].map(|labels| policies::pod("kube-system", labels));
+        // The policies of a Compose project are generated, and also admit pods that a later deploy can add.
+        let is_written = self.report.project_namespace.is_none();
         for (rules, field, built_in) in [("spec.ingress", "from", &proxy), ("spec.egress", "to", &dns)] {
             for peers in policy.items(rules).iter().map(|rule| rule.items(field)) {
                 let admits_proxy = peers.contains(&compose::peers::proxy_peer());
@@ -178,7 +180,9 @@ impl Checker<'_> {
                                 "nodes, pods and Services get other addresses; check the ipBlock {cidr}"
                             ));
                         }
-                    } else if !workloads.any(|workload| policies::selects(peer, own, workload, &self.future)) {
+                    } else if is_written
+                        && !workloads.any(|workload| policies::selects(peer, own, workload, &self.future))
+                    {
                         notes.push(format!("the peer {peer} selects no known pod in the target; check its labels"));
                     }
                 }

@@ -55,6 +55,16 @@ fn an_object_is_unchanged_if_all_that_it_needs_is_there() {
 }
 
 #[test]
+fn the_generated_policy_of_a_compose_project_needs_no_attention() {
+    let policy = "NetworkPolicy x spec: {ingress: [{from: [{podSelector: {matchLabels: {a: b}}}]}]}";
+    let mut report = classify::all(parse(policy), Surroundings::default());
+    report.project_namespace = Some("default".into());
+    check(&mut report, &Inventory::default());
+    let entry = report.entries.iter().find(|entry| entry.name == "x").unwrap();
+    assert!(entry.category < Category::Limited, "{entry:?}");
+}
+
+#[test]
 fn anything_else_has_a_reason() {
     let node = "Node old metadata: {uid: u}, status: {addresses: [{address: 192.0.2.7}]}";
     let claim = "PersistentVolumeClaim x spec: {volumeName: v}\nPersistentVolume v metadata: {uid: u}, spec:";
