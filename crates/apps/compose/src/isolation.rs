@@ -1,17 +1,17 @@
 //! The NetworkPolicy that gives a service the neighbors that it would have in Docker. Pure.
 
 use super::fields::{is_true, label};
-use super::{Model, NAME, WORKLOADS, object, peers};
+use super::{Model, NAME, WORKLOADS, earlier_workload, object, peers};
 use inventory::target::PROJECT;
 use inventory::{Inventory, pods};
-use objects::views::{NetworkPolicySpec, Object, PodTemplateSpec, ServicePort};
+use objects::views::{Deployment, NetworkPolicySpec, Object, PodTemplateSpec, ServicePort};
 use objects::{Value, ValueExt, json};
 
 /// With a slash and the key of a network, a label of the pods in it.
 pub const NETWORK: &str = "network.compose.balsa.dev";
 /// The same with the name of an external network, which joins projects.
 const EXTERNAL_NETWORK: &str = "external-network.compose.balsa.dev";
-/// The label of a deployed pod that names its project. A pod from Balsa 0.6 gets it when its service next changes.
+/// The label of a pod that names its project. A pod from Balsa 0.6 gets it when a deploy next changes its service.
 pub(crate) const PROJECT_LABEL: &str = "compose.balsa.dev/project";
 
 /// The pods of a namespace that belong to no other project.
@@ -42,6 +42,14 @@ pub(crate) fn external_label(model: &Model, key: &str) -> Option<String> {
 
 pub(crate) fn external_peer(key: &str) -> Value {
     json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {key: "true"}}})
+}
+
+/// Names the project of imported pods. A workload from Balsa 0.6 stays without the label, which would replace its pods.
+pub(crate) fn label_imported(workload: &mut Value, model: &Model, cluster: &Inventory) {
+    let earlier = earlier_workload(cluster, &model.namespace, Object::of(workload).name());
+    if earlier.and_then(pods::template).is_none_or(|pod| pod.label(PROJECT_LABEL).is_some()) {
+        Deployment::edit(workload).spec().template().metadata().labels().insert(PROJECT_LABEL, label(&model.name));
+    }
 }
 
 impl Neighbors {

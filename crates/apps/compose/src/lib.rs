@@ -335,7 +335,8 @@ impl Project<'_> {
 
 pub fn translate(model: &Model, cluster: &Inventory, options: &Options) -> Result<Translation> {
     translate_with(model, cluster, options, Pins::All, |service| {
-        arguments::hide(service, model, arguments::Naming::Commands)
+        isolation::label_imported(&mut service.workload, model, cluster);
+        arguments::hide(service, model, arguments::Naming::Commands);
     })
 }
 

@@ -31,6 +31,19 @@ fn level_4_claim(name: &str) -> Value {
 }
 
 #[test]
+fn a_policy_admits_no_project_that_is_imported_into_its_namespace_later() {
+    let first = import("a: restart: always", &[]);
+    let policy = first.get("NetworkPolicy", "shop", "a").unwrap();
+    let peers = policy["spec"]["ingress"][0]["from"].as_array().unwrap();
+    let admits =
+        |workload: &Value| peers.iter().any(|peer| pods::selects(&peer["podSelector"], &workload["spec"]["template"]));
+    assert!(admits(first.get("Deployment", "shop", "a").unwrap()));
+    let other = "name: blog\nservices: {b: {image: i, restart: always}}";
+    let later = objects_of(&project(&[("compose.yaml", other)], &Inventory::default()).unwrap());
+    assert!(!admits(later.iter().find(|object| object["kind"] == "Deployment").unwrap()));
+}
+
+#[test]
 fn services_that_share_data_have_one_node_and_others_are_free() {
     let services = "a: volumes: ['x:/x']\n b: volumes: ['y:/y']\n c: volumes_from: [a, b]
         host: volumes: ['/srv:/srv']\n alone: volumes: ['z:/z']\n free: volumes: ['/etc/localtime:/etc/localtime:ro']";
