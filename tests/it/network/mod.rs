@@ -36,11 +36,16 @@ mod tenants;
 use crate::cluster::wanted;
 use lab::Lab;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 type Scenario = (&'static str, fn(&Lab));
 
-/// The stages run in order. The scenarios of a stage run concurrently, and change only their own objects.
+/// Each scenario starts processes and polls. With many more at once, a correct reply can miss its timeout on two cores.
+const CONCURRENT_MAX: usize = 5;
+
+/// The stages run in order. The scenarios of a stage run concurrently, and change only their own objects. They start in
+/// the order of the list, so put the longest first.
 const DUAL_STACK: &[&[Scenario]] = &[
     scenarios![
         services::cluster_ip,
@@ -57,6 +62,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
     ],
     scenarios![
         policies::recipes,
+        canary::weights_and_errors,
         dns::service_records,
         dns::headless_records,
         dns::policies_and_config,
@@ -65,7 +71,6 @@ const DUAL_STACK: &[&[Scenario]] = &[
         ingress::forwarded_headers,
         ingress::tls,
         gateway::routes,
-        canary::weights_and_errors,
         tenants::a_host_belongs_to_its_namespace,
         tenants::unapplied_restrictions_close_an_ingress,
         tenants::a_large_policy_is_enforced,
@@ -174,13 +179,22 @@ fn run(test: &str, stages: &[&[Scenario]], up: fn() -> Option<Lab>) {
             failures.push(failure);
             break;
         }
-        std::thread::scope(|scope| {
-            let lab = &lab;
-            let threads: Vec<_> = stage.iter().map(|one| scope.spawn(move || attempt(*one, lab, started))).collect();
-            failures.extend(threads.into_iter().filter_map(|thread| thread.join().expect("the panic was caught")));
-        });
+        failures.extend(attempt_all(&stage, &lab, started));
     }
     assert!(failures.is_empty(), "{} failed:\n\n{}\n\n{}", failures.len(), failures.join("\n\n"), lab.warnings());
+}
+
+/// Runs the scenarios of a stage, at most `CONCURRENT_MAX` at a time, and returns their failures.
+fn attempt_all(stage: &[Scenario], lab: &Lab, test_started: Instant) -> Vec<String> {
+    let next = AtomicUsize::new(0);
+    let work = || -> Vec<String> {
+        let taken = std::iter::from_fn(|| stage.get(next.fetch_add(1, Ordering::Relaxed)));
+        taken.filter_map(|scenario| attempt(*scenario, lab, test_started)).collect()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..CONCURRENT_MAX).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("the panic was caught")).collect()
+    })
 }
 
 /// Runs a scenario and returns its failure.
