@@ -27,6 +27,7 @@ mod manual;
 mod monitoring;
 mod network;
 mod ops;
+mod parallel;
 mod placing;
 mod pods;
 mod recovery;

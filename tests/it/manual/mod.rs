@@ -9,7 +9,6 @@ use example::Example;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::Instant;
 
 /// Their examples need hosts with systemd, so `xtask/guide/first_project.rs` runs them.
@@ -82,17 +81,9 @@ fn the_examples_print_what_the_guides_show_exclusive() {
     let all = examples().into_iter().filter(|(name, _)| is_selected(name));
     let (mut alone, together): (Vec<_>, Vec<_>) = all.partition(|(name, _)| ALONE.contains(&name.as_str()));
     alone.sort_by_key(|(name, _)| ALONE.iter().position(|one| one == name));
-    let failures = Mutex::new(Vec::new());
+    let mut failures = Vec::new();
     for (examples, n_threads) in [(together, AT_ONCE), (alone, 1)] {
-        let waiting = Mutex::new(examples.into_iter());
-        let work = || {
-            while let Some((name, example)) = { waiting.lock().unwrap().next() } {
-                let result = run(&cluster, &name, &example);
-                failures.lock().unwrap().extend(result.err());
-            }
-        };
-        std::thread::scope(|scope| (0..n_threads).for_each(|_| drop(scope.spawn(work))));
+        failures.extend(crate::parallel::failures(&examples, n_threads, |(name, one)| run(&cluster, name, one).err()));
     }
-    let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }

@@ -34,9 +34,9 @@ mod single_stack;
 mod tenants;
 
 use crate::cluster::wanted;
+use crate::parallel;
 use lab::Lab;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 type Scenario = (&'static str, fn(&Lab));
@@ -179,22 +179,9 @@ fn run(test: &str, stages: &[&[Scenario]], up: fn() -> Option<Lab>) {
             failures.push(failure);
             break;
         }
-        failures.extend(attempt_all(&stage, &lab, started));
+        failures.extend(parallel::failures(&stage, CONCURRENT_MAX, |scenario| attempt(*scenario, &lab, started)));
     }
     assert!(failures.is_empty(), "{} failed:\n\n{}\n\n{}", failures.len(), failures.join("\n\n"), lab.warnings());
-}
-
-/// Runs the scenarios of a stage, at most `CONCURRENT_MAX` at a time, and returns their failures.
-fn attempt_all(stage: &[Scenario], lab: &Lab, test_started: Instant) -> Vec<String> {
-    let next = AtomicUsize::new(0);
-    let work = || -> Vec<String> {
-        let taken = std::iter::from_fn(|| stage.get(next.fetch_add(1, Ordering::Relaxed)));
-        taken.filter_map(|scenario| attempt(*scenario, lab, test_started)).collect()
-    };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..CONCURRENT_MAX).map(|_| scope.spawn(work)).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("the panic was caught")).collect()
-    })
 }
 
 /// Runs a scenario and returns its failure.
