@@ -184,6 +184,37 @@ async fn join_block(ports: &[Interface], queues: &BTreeMap<&str, &str>) -> Vec<S
     lines
 }
 
+async fn write_filters(ports: &[Interface], limits: &Limits) -> Result<(), Error> {
+    let shown = run("tc", &["qdisc", "show"], "").await?;
+    let queues = queues(&shown);
+    let replace = |place: String, program: Program| {
+        format!("filter replace {place} {FILTER} handle 1 bpf direct-action bytecode \"{}\"", program.text())
+    };
+    let mut filters = Vec::new();
+    if !ports.is_empty() {
+        filters.push(replace(format!("block {BLOCK}"), port_program(limits)));
+    }
+    if limits.covers_bridge {
+        if !queues.contains_key(BRIDGE) {
+            filters.push(format!("qdisc add dev {BRIDGE} clsact"));
+        }
+        filters.push(replace(format!("dev {BRIDGE} ingress"), bridge_program(limits)));
+    }
+    // A port can vanish with its pod meanwhile.
+    let added = batch("tc", &join_block(ports, &queues).await)
+        .await
+        .or_else(|error| if ports.iter().all(|port| has_interface(&port.ifname)) { Err(error) } else { Ok(()) });
+    added.and(batch("tc", &filters).await)
+}
+
+/// The kernel deletes the shared list with its last port, and the last pod can end after `ports` were listed.
+async fn install_filters(ports: &[Interface], limits: &Limits) -> Result<(), Error> {
+    match write_filters(ports, limits).await {
+        Err(_) if !ports.iter().any(|port| has_interface(&port.ifname)) => write_filters(&[], limits).await,
+        written => written,
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Isolation {
     /// What the filters are known to enforce. An earlier worker may have left them.
@@ -238,27 +269,7 @@ impl Isolation {
             return Ok(());
         }
         self.filtered = Some(limits.clone());
-        let ports = interfaces(&["link", "show", "master", BRIDGE]).await?;
-        let shown = run("tc", &["qdisc", "show"], "").await?;
-        let queues = queues(&shown);
-        let replace = |place: String, program: Program| {
-            format!("filter replace {place} {FILTER} handle 1 bpf direct-action bytecode \"{}\"", program.text())
-        };
-        let mut filters = Vec::new();
-        if !ports.is_empty() {
-            filters.push(replace(format!("block {BLOCK}"), port_program(limits)));
-        }
-        if limits.covers_bridge {
-            if !queues.contains_key(BRIDGE) {
-                filters.push(format!("qdisc add dev {BRIDGE} clsact"));
-            }
-            filters.push(replace(format!("dev {BRIDGE} ingress"), bridge_program(limits)));
-        }
-        // A port can vanish with its pod meanwhile.
-        let added = batch("tc", &join_block(&ports, &queues).await)
-            .await
-            .or_else(|error| if ports.iter().all(|port| has_interface(&port.ifname)) { Err(error) } else { Ok(()) });
-        added.and(batch("tc", &filters).await)
+        install_filters(&interfaces(&["link", "show", "master", BRIDGE]).await?, limits).await
     }
 }
 
@@ -321,6 +332,25 @@ mod tests {
                 assert_eq!(run(&port_program(&isolating(1)), &frame(service, pod, 6, 64, &segment), 0), expected);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn the_last_pod_can_end_while_the_filters_are_written() {
+        if !nix::unistd::geteuid().is_root() {
+            return testkit::skip("the_last_pod_can_end_while_the_filters_are_written", "needs root");
+        }
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let links = [format!("link add {BRIDGE} type bridge"), format!("link add vethlast master {BRIDGE} type veth")];
+        batch("ip", &links).await.unwrap();
+        let ports = interfaces(&["link", "show", "master", BRIDGE]).await.unwrap();
+        batch("ip", &["link del vethlast".into()]).await.unwrap();
+
+        let limits = Limits { covers_bridge: true, ..isolating(1) };
+        let refusal = write_filters(&ports, &limits).await.unwrap_err().to_string();
+        assert!(refusal.contains("Block of given index"), "{refusal}");
+        install_filters(&ports, &limits).await.unwrap();
+        let shown = crate::command::run("tc", &["filter", "show", "dev", BRIDGE, "ingress"], "").await.unwrap();
+        assert!(shown.contains("bytecode"), "{shown}");
     }
 
     #[test]
