@@ -2,8 +2,8 @@
 
 use crate::kind::Kind;
 use crate::lock::Lock;
-use crate::object::{self, is_workload, kind, name, path, subject};
-use crate::plan::{Awaited, Step, Write};
+use crate::object::{self, LiveState, is_workload, kind, name, path, subject};
+use crate::plan::{self, Awaited, Step, Write};
 use crate::progress::{self, Progress};
 use crate::project::Project;
 use crate::traces::FirstStarts;
@@ -13,6 +13,7 @@ use cli_support::rest::{self, JSON};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
 use compose::release::{STEADY_SECONDS, VERSION};
+use futures::future::try_join_all;
 use http::{Method, StatusCode};
 use inventory::Inventory;
 use inventory::volume::Volume;
@@ -110,6 +111,18 @@ pub(crate) async fn pause(started: Instant) {
     tokio::time::sleep((started.elapsed() / 30).clamp(POLL_MIN, POLL_MAX)).await;
 }
 
+fn time_to_stop(workload: &Value) -> Duration {
+    let grace = object::template(workload).spec().termination_grace_period_seconds().unwrap_or(0);
+    Duration::from_secs(grace.try_into().unwrap_or(0)).saturating_add(STOP_MARGIN)
+}
+
+fn has_pod(workload: &Value, live: LiveState) -> bool {
+    let controller = object::controller_of_pods(workload);
+    live.pods(name(workload)).any(|pod| {
+        Pod::of(pod).metadata().owner_references().iter().any(|owner| Kind::named(owner.kind()) == controller)
+    })
+}
+
 impl<'a> Executor<'a> {
     pub(crate) fn new(
         project: &'a Project,
@@ -168,46 +181,57 @@ impl<'a> Executor<'a> {
         Err(failure.context(format!("cannot write {subject}")))
     }
 
-    /// A pod on a lost node never goes. It has no data, so it must not hold up the workload that takes this name.
-    async fn remove_stateless(&self, workload: &Value) -> Result<()> {
-        let (view, started) = (Workload::of(workload), Instant::now());
-        let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": view.uid()}});
+    async fn start_removal(&self, workload: &Value) -> Result<()> {
+        self.lock.require().await?;
+        let options =
+            json!({"propagationPolicy": "Background", "preconditions": {"uid": Workload::of(workload).uid()}});
         let response =
             self.project.cluster.rest.send(Method::DELETE, &path(workload), JSON, options.to_string().into()).await?;
         if !matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
             rest::document(&response)?;
         }
-        let grace = object::template(workload).spec().termination_grace_period_seconds().unwrap_or(0);
-        let limit = Duration::from_secs(grace.try_into().unwrap_or(0)).saturating_add(STOP_MARGIN);
-        let controller = object::controller_of_pods(workload);
-        let is_own = |pod: &Value| {
-            Pod::of(pod).metadata().owner_references().iter().any(|owner| Kind::named(owner.kind()) == controller)
-        };
-        while started.elapsed() < limit {
+        Ok(())
+    }
+
+    /// A pod on a lost node never goes. It has no data, so it must not hold up the workload that takes this name.
+    async fn remove_stateless(&self, mut workloads: Vec<&Value>) -> Result<()> {
+        for workload in &workloads {
+            self.start_removal(workload).await.with_context(|| format!("cannot delete {}", subject(workload)))?;
+        }
+        let started = Instant::now();
+        while !workloads.is_empty() {
             let cluster = self.read(&[Kind::Pod]).await;
-            if cluster.knows("Pod", &self.project.namespace)
-                && !self.project.live(&cluster).pods(name(workload)).any(is_own)
-            {
-                break;
+            let is_known = cluster.knows("Pod", &self.project.namespace);
+            workloads.retain(|workload| {
+                started.elapsed() < time_to_stop(workload)
+                    && (!is_known || has_pod(workload, self.project.live(&cluster)))
+            });
+            if !workloads.is_empty() {
+                pause(started).await;
             }
-            pause(started).await;
+        }
+        Ok(())
+    }
+
+    async fn remove_with_pods(&self, object: &Value) -> Result<()> {
+        let removed = inventory::target::remove(&self.project.cluster.rest, object).await;
+        removed.with_context(|| format!("cannot delete {}", subject(object)))
+    }
+
+    async fn delete_together(&self, objects: &[&Value]) -> Result<()> {
+        self.lock.require().await?;
+        let (stateless, others): (Vec<&Value>, Vec<&Value>) =
+            objects.iter().copied().partition(|object| is_workload(object) && !object::stops_first(object));
+        let others = try_join_all(others.into_iter().map(|object| self.remove_with_pods(object)));
+        tokio::try_join!(self.remove_stateless(stateless), others)?;
+        for object in objects.iter().filter(|object| self.is_verbose || kind(object) == Kind::Claim) {
+            println!("Deleted {}", subject(object));
         }
         Ok(())
     }
 
     pub(crate) async fn delete(&self, object: &Value) -> Result<()> {
-        self.lock.require().await?;
-        let subject = subject(object);
-        let removed = if is_workload(object) && !object::stops_first(object) {
-            self.remove_stateless(object).await
-        } else {
-            inventory::target::remove(&self.project.cluster.rest, object).await
-        };
-        removed.with_context(|| format!("cannot delete {subject}"))?;
-        if self.is_verbose || kind(object) == Kind::Claim {
-            println!("Deleted {subject}");
-        }
-        Ok(())
+        self.delete_together(&[object]).await
     }
 
     async fn copy(&self, volume: &Volume, workload: &Value) -> Result<()> {
@@ -316,10 +340,12 @@ impl<'a> Executor<'a> {
     }
 
     pub(crate) async fn run(&self, steps: &[Step]) -> Result<()> {
-        for step in steps {
-            match step {
+        for batch in plan::batches(steps) {
+            match &batch[0] {
                 Step::Write(write) => self.write(write).await?,
-                Step::Delete(object) => self.delete(object).await?,
+                Step::Delete(_) => {
+                    self.delete_together(&Vec::from_iter(batch.iter().filter_map(Step::deleted))).await?
+                }
                 Step::Copy(volume, workload) => self.copy(volume, workload).await?,
                 Step::Wait(awaited, None) => self.wait(awaited).await?,
                 Step::Wait(awaited, Some(dependent)) => {

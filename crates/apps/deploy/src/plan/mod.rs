@@ -41,7 +41,7 @@ pub(crate) struct Awaited {
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Write(Write),
-    /// Returns after the object and its pods are gone.
+    /// Returns after the object and its pods are gone. See also [`batches`].
     Delete(Value),
     /// Fills a new claim of this workload.
     Copy(Volume, Value),
@@ -58,6 +58,17 @@ pub(crate) enum Step {
         workloads: Vec<Value>,
         until_gone: bool,
     },
+}
+
+impl Step {
+    pub(crate) fn deleted(&self) -> Option<&Value> {
+        if let Step::Delete(object) = self { Some(object) } else { None }
+    }
+}
+
+/// Groups the steps that run at the same time: consecutive deletions of workloads. Every other step runs alone.
+pub(crate) fn batches(steps: &[Step]) -> impl Iterator<Item = &[Step]> {
+    steps.chunk_by(|one, next| [one, next].iter().all(|step| step.deleted().is_some_and(is_workload)))
 }
 
 #[derive(Default)]
@@ -278,6 +289,7 @@ impl<'a> Planner<'a> {
         for service in self.of_kind(Kind::Service) {
             self.write(&service, false);
         }
+        self.stop_leftovers();
         self.delete_leftovers(|object| kind(object) != Kind::NetworkPolicy);
         let updated =
             self.plan.writes().filter(|write| is_workload(&write.object) && !write.is_new() && !write.is_transitional);
@@ -339,7 +351,7 @@ impl Plan {
     }
 
     pub(crate) fn deletions(&self) -> impl Iterator<Item = &Value> {
-        self.steps.iter().filter_map(|step| if let Step::Delete(object) = step { Some(object) } else { None })
+        self.steps.iter().filter_map(Step::deleted)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

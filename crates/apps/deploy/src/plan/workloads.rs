@@ -39,6 +39,10 @@ impl Planner<'_> {
     pub(super) fn stop_failed_jobs(&mut self) {
         let Mode::Restore { .. } = self.mode else { return };
         let (contents, untouched) = (&self.wanted.contents, &self.wanted.untouched);
+        // Nothing else changes when a project goes down, so its Jobs stop in the order of their dependencies.
+        if contents.objects.is_empty() {
+            return;
+        }
         let belongs = |job: &Value| {
             untouched.contains(name(job))
                 || contents
@@ -237,6 +241,21 @@ impl Planner<'_> {
         }
         if !awaited.is_empty() {
             self.plan.steps.push(Step::Wait(awaited, None));
+        }
+    }
+
+    /// As with `docker compose down`, a service stops after those that depend on it, so that they can finish their work.
+    pub(super) fn stop_leftovers(&mut self) {
+        let dependencies = &self.wanted.contents.dependencies;
+        loop {
+            let running = self.leftovers.iter().filter(|object| is_workload(object));
+            let needed = running.filter_map(|workload| dependencies.get(name(workload))).flatten();
+            let needed = BTreeSet::from_iter(needed.map(|dependency| dependency.name.as_str()));
+            let has_stopped = self.delete_leftovers(|object| is_workload(object) && !needed.contains(name(object)));
+            if !has_stopped || !self.leftovers.iter().any(|object| is_workload(object)) {
+                return;
+            }
+            self.plan.steps.push(Step::Pause);
         }
     }
 

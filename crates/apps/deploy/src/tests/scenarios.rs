@@ -1,8 +1,12 @@
 //! Cases that the generator does not make.
 
 use super::world::World;
+use crate::hosts::Ca;
+use crate::object::{LiveState, subject};
 use crate::origin::{Origin, Repository};
-use crate::release::{Action, ReleaseState};
+use crate::plan::{Mode, Plan, Step, batches};
+use crate::release::{Action, ReleaseSpec, ReleaseState};
+use crate::render::DesiredState;
 use generators::edits::{self, Entrance, Run, World as _};
 use objects::{Value, ValueExt};
 
@@ -40,6 +44,28 @@ pub(super) fn site(world: &mut World) -> String {
 
 fn with_migration(web: &str) -> String {
     web.replacen('{', "{depends_on: {migrate: {condition: service_completed_successfully}}, ", 1)
+}
+
+#[test]
+fn a_project_stops_as_with_docker_compose() {
+    let world = &mut world();
+    let user = |name: &str, needs: &str| format!("{name}: {{build: web, command: [a], depends_on: [{needs}]}}");
+    check(world, &[DB, &user("mail", "db"), &user("queue", "db"), &user("worker", "queue")], "", "ok");
+    let live = LiveState { project: "shop", namespace: "shop", cluster: &world.cluster.inventory() };
+    let last = world.history("shop").intended().unwrap().contents.clone();
+    let wanted = DesiredState { contents: ReleaseSpec { objects: Vec::new(), ..last }, ..DesiredState::default() };
+    let plan = Plan::of(&wanted, live, Mode::Restore { lasting_jobs: &Default::default() }, Ca::Absent);
+
+    let deleted = |batch: &[Step]| Vec::from_iter(batch.iter().filter_map(Step::deleted).map(subject)).join(", ");
+    let order = Vec::from_iter(batches(&plan.steps).map(deleted).filter(|batch| !batch.is_empty()));
+    let expected = [
+        "Service shop/db-published",
+        "Job shop/mail, Job shop/worker",
+        "Job shop/queue",
+        "Deployment shop/db",
+        "Service shop/db",
+    ];
+    assert_eq!(order[..5], expected);
 }
 
 #[test]
