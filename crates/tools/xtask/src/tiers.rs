@@ -21,11 +21,14 @@ const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
 const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(fuzz) & test(/^growth::all_fields/)) \
     | (package(sim) & test(/^planted_faults/)) \
     | (package(tests) & test(/^(chaos::a_hostile_tenant|grpc::the_go_example|images::masters::a_large_push)/)) \
-    | (package(tests) & test(/^(storage::maintenance::.*_stay$|images::second_year::a_deploy_leaves)/))";
+    | (package(tests) & test(/^(storage::maintenance::.*_stay$|images::second_year::a_deploy_leaves)/)) \
+    | (package(tests) & test(/^(hosts::programs|network::encrypted::behind_nat|network::layouts::a_sample)/)) \
+    | (package(tests) & test(/^(storage::data_is_kept_with_a_faulty_repository|upgrade::a_failed_worker)/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
     ("compose", "tests::generated::more_"),
+    ("deploy", "tests::generated::planted_faults"),
     ("fuzz", "fuzz::more_"),
     ("fuzz", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
@@ -59,13 +62,13 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "kills::"),
     ("tests", "lifecycle::a_cluster_is_filled"),
     ("tests", "lifecycle::a_project_moves_in"),
+    ("tests", "lifecycle::applications_are_imported"),
     ("tests", "manual::the_examples"),
     ("tests", "monitoring::"),
     ("tests", "network::crashed_hosts"),
     ("tests", "network::disruptions"),
     ("tests", "network::encrypted"),
     ("tests", "network::events::a_sample"),
-    ("tests", "network::layouts::a_sample"),
     ("tests", "network::recoveries"),
     ("tests", "network::single_stack"),
     ("tests", "ops::a_cluster_outlives"),
@@ -82,6 +85,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "storage::move_interruptions"),
     ("tests", "storage::moves::volumes_move_behind_nat"),
     ("tests", "storage::retirement"),
+    ("tests", "storage::sized_volumes"),
     ("tests", "upgrade::"),
     ("tests", "vip6::"),
     ("tests", "workers::pods_survive"),
