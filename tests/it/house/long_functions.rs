@@ -2,15 +2,17 @@
 
 use super::sources::product_sources;
 use regex::Regex;
+use std::sync::LazyLock;
 
 const LINES_MAX: usize = 80;
+static SIGNATURE: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"^( *)(pub\S* )?(const |async |unsafe )*fn (\w+)").unwrap());
 
 /// rustfmt puts a function's closing brace at the indentation of its signature.
 fn long_functions(code: &str) -> Vec<&str> {
-    let signature = Regex::new(r"^( *)(pub\S* )?(const |async |unsafe )*fn (\w+)").unwrap();
     let (lines, mut found) = (Vec::from_iter(code.lines()), Vec::new());
     for (i, line) in lines.iter().enumerate().filter(|(_, line)| line.contains("fn ") && !line.ends_with([';', '}'])) {
-        let Some(parts) = signature.captures(line) else { continue };
+        let Some(parts) = SIGNATURE.captures(line) else { continue };
         let is_last = |line: &&str| {
             line.strip_prefix(&parts[1])
                 .is_some_and(|rest| rest == "}" || (rest.starts_with(')') && rest.ends_with(';')))
