@@ -437,11 +437,16 @@ impl Table {
         self.text.push('\n');
     }
 
-    /// One line: the answers to all callers, the untrusted first.
-    fn row(&mut self, label: &str, cell: impl Fn(&str, Option<&Credential>) -> String) {
+    /// One line: the answers to all callers. The untrusted call first and together, and then the others in turn.
+    fn row(&mut self, label: &str, cell: impl Fn(&str, Option<&Credential>) -> String + Sync) {
         let mut line = format!("{label:<100}");
-        for (name, credential) in &self.callers {
-            line.push_str(&format!(" {:<8}", short(&cell(name, credential.as_ref()))));
+        for group in self.callers.chunk_by(|(one, _), (next, _)| !is_trusted(one) && !is_trusted(next)) {
+            std::thread::scope(|scope| {
+                let calls = group.iter().map(|(name, credential)| scope.spawn(|| cell(name, credential.as_ref())));
+                for call in Vec::from_iter(calls) {
+                    line.push_str(&format!(" {:<8}", short(&call.join().unwrap())));
+                }
+            });
         }
         self.text.push_str(line.trim_end());
         self.text.push('\n');
