@@ -22,6 +22,10 @@ pub(crate) use testkit::{binary, wanted};
 /// all an image is.
 pub(crate) const IMAGE: &str = "registry.local/busybox:1";
 
+/// Flags for a busy test in which no leader fails. With the default profile, three idle masters of the test build take
+/// most of a core.
+pub(crate) const FEW_HEARTBEATS: [&str; 2] = ["--profile", "slow-disk"];
+
 impl Cluster {
     pub(crate) fn up() -> Cluster {
         Cluster::up_with(&[])

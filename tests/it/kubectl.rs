@@ -1,7 +1,7 @@
 //! Unmodified kubectl against the cluster, where one is installed ($KUBECTL, or on the path): every verb
 //! of the README, through the common address and through each master.
 
-use crate::cluster::{Cluster, IMAGE, deployment, wanted};
+use crate::cluster::{Cluster, FEW_HEARTBEATS, IMAGE, deployment, wanted};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -331,7 +331,7 @@ fn a_tour_of_verbs_through_the_common_address_and_each_master() {
     if Command::new(program()).args(["version", "--client"]).output().is_err() {
         return skip(TEST, "install kubectl, or name one in KUBECTL");
     }
-    let cluster = Cluster::up();
+    let cluster = Cluster::up_with(&FEW_HEARTBEATS);
     if cluster.runtime() == "containerd" {
         cluster.dev(&["image", OTHER_IMAGE, "/bin/busybox"]);
     }

@@ -33,7 +33,7 @@ mod services;
 mod single_stack;
 mod tenants;
 
-use crate::cluster::wanted;
+use crate::cluster::{Cluster, FEW_HEARTBEATS, wanted};
 use crate::parallel;
 use lab::Lab;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -131,7 +131,8 @@ const IPV6: &[&[Scenario]] = &[scenarios![single_stack::services_and_dns], scena
 
 #[test]
 fn dual_stack_cluster() {
-    run("network::dual_stack_cluster", DUAL_STACK, || Lab::up("dual", 3, 3));
+    let up = || Lab::up_by("dual", 3, 3, |flags| Cluster::up_with(&[flags, &FEW_HEARTBEATS].concat()));
+    run("network::dual_stack_cluster", DUAL_STACK, up);
 }
 
 #[test]
