@@ -28,6 +28,7 @@ const SOAK: &str = "test(/(^|::)fresh_seeds_/) | (package(fuzz) & test(/^growth:
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
     ("compose", "tests::generated::more_"),
+    ("deploy", "tests::generated::more_"),
     ("deploy", "tests::generated::planted_faults"),
     ("fuzz", "fuzz::more_"),
     ("fuzz", "growth::all_"),

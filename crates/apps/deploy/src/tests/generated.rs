@@ -31,7 +31,12 @@ fn check(seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn a_sample_of_sequences_leaves_no_project_worse() {
-    check(0..22);
+    check(0..8);
+}
+
+#[test]
+fn more_sequences_leave_no_project_worse() {
+    check(8..22);
 }
 
 /// `BALSA_SEED` repeats a run, and `BALSA_SEQUENCES` sets its length.
