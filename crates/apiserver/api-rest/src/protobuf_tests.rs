@@ -87,7 +87,7 @@ impl Builder {
 #[test]
 fn every_kind_is_stored_alike_from_json_and_protobuf() {
     // client-go has no protobuf client for an APIService.
-    for served in registry::served().filter(|served| served.kind.id != registry::API_SERVICE) {
+    for served in registry::served().filter(|one| one.kind.id != registry::API_SERVICE && !one.kind.is_of_balsa()) {
         for is_zero in [false, true] {
             let ty = fields::by_schema(served.schema).unwrap_or_else(|| panic!("{}", served.schema));
             let (mut written, bytes) = Builder { is_zero, path: Vec::new() }.message(ty);

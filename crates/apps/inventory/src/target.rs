@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 pub const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// On an imported object: a digest of the source's object, or `pending` while a second write is due.
 pub const DIGEST: &str = "import.balsa.dev/digest";
-/// On every object that `balsa deploy` writes: the name of its project.
-pub const PROJECT: &str = "deploy.balsa.dev/project";
+pub use objects::compose::PROJECT;
 /// For an object to disappear, beyond the grace period of its pods.
 const REMOVAL_MAX: Duration = Duration::from_secs(60);
 

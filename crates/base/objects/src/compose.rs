@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// On a pod: `USER` or `USER:GROUP`, which are resolved in the image.
 pub const USER: &str = "balsa.dev/user";
+/// On every object that `balsa deploy` writes: the name of its project.
+pub const PROJECT: &str = "deploy.balsa.dev/project";
 /// On a pod: the volumes that get the image's files while they are empty, separated by commas.
 pub const FILL_FROM_IMAGE: &str = "balsa.dev/fill-from-image";
 /// On a pod: a JSON object with the image whose files each of these volumes gets while it is empty. The images must be in

@@ -29,6 +29,7 @@ pub mod node_failure;
 pub mod passes;
 pub mod patch;
 pub mod previews;
+pub mod problem;
 pub mod quantity;
 pub mod record;
 pub mod references;
@@ -53,6 +54,7 @@ pub mod token;
 pub mod validate;
 pub mod views;
 pub mod volumes;
+pub mod workload_name;
 
 pub use event::{Event, EventType};
 pub use field_error::{FieldError, FieldErrors};

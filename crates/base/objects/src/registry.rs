@@ -103,6 +103,11 @@ impl Kind {
         api_version(self.group, self.version)
     }
 
+    /// Whether Kubernetes lacks this built-in kind, so that it has no protobuf form and no entry in `fields`.
+    pub fn is_of_balsa(&self) -> bool {
+        self.group == crate::problem::GROUP
+    }
+
     /// The cells of `columns`.
     pub fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         match self.id.is_custom() {
@@ -227,6 +232,8 @@ pub const SERVICE_CIDR: KindId = KindId(54);
 pub const MUTATING_POLICY: KindId = KindId(59);
 pub const MUTATING_POLICY_BINDING: KindId = KindId(60);
 pub const IMAGE_RECORD: KindId = KindId(63);
+pub const PROBLEM: KindId = KindId(64);
+pub const PAST_PROBLEM: KindId = KindId(65);
 // 46 to 61 are in `kinds::inert`, and `KindId::CUSTOM` is the range of custom resources.
 
 // Questions. They are never stored, so their numbers are in no log.
@@ -728,6 +735,8 @@ pub static KINDS: &[Kind] = &[
     kinds::mutating_policy::POLICY,
     kinds::mutating_policy::BINDING,
     kinds::inert::COMPONENT_STATUS,
+    kinds::problem::OPEN,
+    kinds::problem::PAST,
     Kind {
         id: LOCAL_SUBJECT_ACCESS_REVIEW,
         kind: "LocalSubjectAccessReview",

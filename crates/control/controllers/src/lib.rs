@@ -20,6 +20,7 @@ mod tests;
 pub use cluster::namespace::{ACCOUNT as NAMESPACE_ACCOUNT, EMPTIED, servers_to_empty};
 pub use cluster::silence::Silence;
 pub use events::event;
+pub use network::ingress;
 pub use transaction::{rejection_event, transaction};
 pub use wakes::{all_keys, keys_in, kinds_of, wakes, wakes_in};
 pub use workloads::autoscaler;

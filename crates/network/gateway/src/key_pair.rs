@@ -4,9 +4,10 @@ use base64::Engine;
 use edge_config::blob::Blob;
 use edge_config::options::Private;
 use netplan::model::Certificate;
-use objects::Record;
+use objects::{Record, Timestamp};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use std::ops::Range;
 use x509_parser::public_key::PublicKey;
 
 #[derive(Clone)]
@@ -24,6 +25,14 @@ impl KeyPair {
         let pem = join(decode(&stored.chain), decode(&stored.key));
         Some(KeyPair { stored, pem })
     }
+}
+
+/// The time in which the first certificate of a PEM chain is valid.
+pub fn validity(chain: &[u8]) -> Option<Range<Timestamp>> {
+    let leaf = CertificateDer::from_pem_slice(chain).ok()?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(&leaf).ok()?;
+    let instant = |time: x509_parser::time::ASN1Time| Timestamp(0).plus_secs(time.timestamp());
+    Some(instant(parsed.validity().not_before)..instant(parsed.validity().not_after))
 }
 
 fn join(chain: Vec<u8>, key: Vec<u8>) -> Result<Private, &'static str> {

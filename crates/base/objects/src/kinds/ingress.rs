@@ -7,7 +7,7 @@ use super::{age, net, or_none};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::{Objects, Strategy, Tier};
 use crate::validate::{self, NameRule};
-use crate::views::{Ingress, IngressBackend};
+use crate::views::{Ingress, IngressBackend, Service, ServicePort, ServiceType};
 use crate::{FieldErrors, Status, Timestamp, Value, ValueExt, json, schema};
 use k8s_openapi::api::networking::v1;
 use stdx::Rng;
@@ -58,6 +58,23 @@ pub fn timeout_seconds(ingress: &Value) -> u32 {
 pub fn backends(ingress: Ingress<'_>) -> impl Iterator<Item = IngressBackend<'_>> {
     let paths = ingress.spec().rules().iter().flat_map(|rule| rule.http().paths());
     paths.map(|path| path.backend()).chain([ingress.spec().default_backend()]).filter(|backend| backend.is_set())
+}
+
+/// Why a backend leads nowhere. `service` is the Service that it names, if that exists.
+pub fn backend_fault(backend: IngressBackend, service: Option<Service>) -> Option<String> {
+    let name = backend.service().name();
+    let port = backend.service().port();
+    if name.is_empty() {
+        return Some("resource backends are not supported".into());
+    }
+    let Some(service) = service else { return Some(format!("Service {name:?} does not exist")) };
+    let is_it = |one: ServicePort| match port.name() {
+        "" => one.port() == port.number(),
+        named => one.name() == named,
+    };
+    let is_external = service.spec().type_() == ServiceType::ExternalName && port.name().is_empty();
+    let has_port = is_external || service.spec().ports().iter().any(is_it);
+    (!has_port).then(|| format!("Service {name:?} has no port {}", port.tree()))
 }
 
 /// A new Ingress without a class gets the default class.

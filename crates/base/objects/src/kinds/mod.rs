@@ -35,6 +35,7 @@ pub mod pod;
 pub mod pod_resources;
 pub mod pod_template;
 pub mod pod_warnings;
+pub mod problem;
 pub mod quota;
 pub mod rbac;
 pub mod replication_controller;

@@ -37,6 +37,8 @@ pub const VERIFY_JOB: &str = "verify";
 /// The start of the `RESTIC_REPOSITORY` that stands for the cluster's bucket. `credentials` accepts it from no Secret.
 pub const IN_CLUSTER: &str = "cluster:";
 
+/// The error of a verification that was withdrawn, which says nothing about the backup.
+pub const CANCELLED: &str = "it was cancelled";
 /// The status lists the newest backups.
 pub const LISTED_MAX: usize = 50;
 

@@ -8,7 +8,7 @@ use crate::{Context, Definition, Plan};
 use edge_config::options::Options;
 use gateway::key_pair::KeyPair;
 use objects::kinds::{ingress, ingress_class};
-use objects::views::{self, Service, ServicePort, ServiceType};
+use objects::views::{self, Service};
 use objects::{Event, Key, Record, Value, json, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,14 +93,14 @@ fn belongs_to_another_controller(object: views::Ingress, view: &View) -> bool {
 }
 
 /// Why a TLS Secret cannot be used.
-fn secret_problem(secret: Option<&std::sync::Arc<Record>>) -> Option<&'static str> {
+pub fn secret_problem(secret: Option<&std::sync::Arc<Record>>) -> Option<&'static str> {
     const ABSENT: &str = "does not exist, or lacks tls.crt or tls.key";
     let Some(secret) = secret else { return Some(ABSENT) };
     edge_config::nginx::check_once(secret, || KeyPair::of(secret).map_or(Some(ABSENT), |pair| pair.pem.err()))
 }
 
 /// The options that other objects keep from working.
-fn blocked(object: views::Ingress, options: &Options, view: &View) -> Vec<String> {
+pub fn blocked(object: views::Ingress, options: &Options, view: &View) -> Vec<String> {
     let (namespace, mut found) = (object.namespace(), Vec::new());
     let login = options.access.as_ref().and_then(|access| access.external.as_ref()?.host.as_ref());
     if let Some(host) = login.filter(|host| netplan::project::is_denied(host, namespace, view)) {
@@ -127,37 +127,34 @@ fn blocked(object: views::Ingress, options: &Options, view: &View) -> Vec<String
     found
 }
 
+/// Why backends lead nowhere.
+pub fn backend_faults(object: views::Ingress, view: &View) -> Vec<String> {
+    let mut services = BTreeMap::new();
+    let mut faults = Vec::new();
+    for backend in ingress::backends(object) {
+        let name = backend.service().name();
+        let find = || view.get(&Key::new(registry::SERVICE, object.namespace(), name)).map(|found| found.value());
+        let service = services.entry(name).or_insert_with(find);
+        faults.extend(ingress::backend_fault(backend, service.as_ref().map(Service::of)));
+    }
+    faults.dedup();
+    faults
+}
+
+/// The ports of the ingress proxy that a Service receives in its place.
+pub fn taken_ports(view: &View) -> impl Iterator<Item = (i64, Key)> {
+    INGRESS_PORTS.into_iter().filter_map(|port| Some((port, super::held_ports::receiver(view, "TCP", port)?)))
+}
+
 fn problems(object: views::Ingress, view: &View) -> Vec<String> {
     let find = |kind, name: &str| view.get(&Key::new(kind, object.namespace(), name));
-    let (mut problems, mut services) = (Vec::new(), BTreeMap::new());
-    for backend in ingress::backends(object) {
-        let (name, port) = (backend.service().name(), backend.service().port());
-        let is_it = |one: ServicePort| match port.name() {
-            "" => one.port() == port.number(),
-            named => one.name() == named,
-        };
-        let service = services.entry(name).or_insert_with(|| find(registry::SERVICE, name).map(|found| found.value()));
-        problems.extend(match service {
-            _ if name.is_empty() => Some("resource backends are not supported".into()),
-            None => Some(format!("Service {name:?} does not exist")),
-            Some(service)
-                if Service::of(service).spec().type_() == ServiceType::ExternalName && port.name().is_empty() =>
-            {
-                None
-            }
-            Some(service) if !Service::of(service).spec().ports().iter().any(is_it) => {
-                Some(format!("Service {name:?} has no port {}", port.tree()))
-            }
-            Some(_) => None,
-        });
-    }
+    let mut problems = backend_faults(object, view);
     for name in object.spec().tls().iter().map(|tls| tls.secret_name()).filter(|name| !name.is_empty()) {
         problems.extend(secret_problem(find(registry::SECRET, name)).map(|why| format!("Secret {name:?} {why}")));
     }
-    for port in INGRESS_PORTS {
-        let holder = super::held_ports::receiver(view, "TCP", port);
-        problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
-    }
+    problems.extend(
+        taken_ports(view).map(|(port, holder)| format!("port {port} of the nodes' addresses is used by {holder}")),
+    );
     let reading = edge_config::nginx::read(&object.tree(), view);
     problems.extend(reading.options.iter().flat_map(|options| blocked(object, options, view)));
     problems.extend(reading.problems.into_iter().chain(reading.unresolved));

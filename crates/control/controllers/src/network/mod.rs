@@ -8,7 +8,7 @@ pub(crate) mod gateway;
 mod gateway_service;
 mod held_ports;
 pub(crate) mod hosts;
-pub(crate) mod ingress;
+pub mod ingress;
 pub(crate) mod ingress_address;
 pub(crate) mod load_balancer;
 mod published;

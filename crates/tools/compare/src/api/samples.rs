@@ -37,9 +37,10 @@ fn read<T: DeserializeOwned>(name: &str) -> Result<Vec<T>> {
     serde_saphyr::from_str(&crate::read_data(&path)?).context(path)
 }
 
-/// Every resource that Balsa serves, with its samples.
+/// Every resource of Kubernetes that Balsa serves, with its samples.
 pub(super) fn load() -> Result<Vec<Resource>> {
-    let mut resources = Vec::from_iter(registry::served().map(Resource::built_in));
+    let shared = registry::served().filter(|served| !served.kind.is_of_balsa());
+    let mut resources = Vec::from_iter(shared.map(Resource::built_in));
     let pod_specs = read("pod-spec")?;
     for file in FILES {
         for samples in read::<Samples>(file)? {

@@ -174,7 +174,7 @@ fn withdraw(record: &Arc<Record>, why: Option<&str>, context: &Context, plan: &m
     let mut claim = record.value();
     if let Ok(mut status) = Status::of(&claim) {
         match (claim.label(JOB) == Some(VERIFY_JOB), &mut status.verification, why) {
-            (true, Some(verification), _) => verification.error = why.unwrap_or("it was cancelled").into(),
+            (true, Some(verification), _) => verification.error = why.unwrap_or(backup::CANCELLED).into(),
             (false, _, Some(why)) => {
                 plan.tell(record, COMPONENT, Event::warning("BackupFailed", why), context);
                 status.error = why.into();
