@@ -27,6 +27,25 @@ pub struct Recommendation {
     pub observed_s: i64,
 }
 
+impl Recommendation {
+    /// One that covers both.
+    pub fn max(self, other: Recommendation) -> Recommendation {
+        Recommendation {
+            cpu_milli: self.cpu_milli.max(other.cpu_milli),
+            memory: self.memory.max(other.memory),
+            observed_s: self.observed_s.max(other.observed_s),
+        }
+    }
+
+    /// A container that is younger than a day also gets what its workload has needed before.
+    pub fn with_predecessors(self, of_workload: Option<Recommendation>) -> Recommendation {
+        match of_workload {
+            Some(earlier) if self.observed_s < earlier.observed_s.min(24 * HOUR_MS / 1_000) => self.max(earlier),
+            _ => self,
+        }
+    }
+}
+
 /// The usage of one container. A worker stores it under these names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -90,5 +109,12 @@ mod tests {
         assert_eq!(observe(60, 200, 101), (235, 117));
         assert_eq!(observe(2, 2_000, 401), (235, 462));
         assert_eq!(observe(26 * 60, 200, 101), (235, 117));
+    }
+
+    #[test]
+    fn a_new_pod_inherits_its_workloads_needs_for_a_day() {
+        let of = |memory, hours: i64| Recommendation { cpu_milli: 10, memory, observed_s: hours * 3_600 };
+        assert_eq!(of(16, 1).with_predecessors(Some(of(400, 72))), of(400, 72));
+        assert_eq!(of(16, 25).with_predecessors(Some(of(400, 72))), of(16, 25));
     }
 }

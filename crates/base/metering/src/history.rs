@@ -82,6 +82,12 @@ impl History {
         self.nodes.get(node).filter(|node| now.since_ms(node.at).abs() < FRESH_MS).map(|node| (&node.latest, node.at))
     }
 
+    /// The fresh reports of all members.
+    pub fn all_latest(&self, now: Timestamp) -> impl Iterator<Item = (&str, &Report)> {
+        let fresh = self.nodes.iter().filter(move |(_, node)| now.since_ms(node.at).abs() < FRESH_MS);
+        fresh.map(|(name, node)| (name.as_str(), &node.latest))
+    }
+
     pub fn of_node(&self, node: &str) -> impl Iterator<Item = &Point> {
         self.nodes.get(node).into_iter().flat_map(|node| &node.own.0)
     }

@@ -1,7 +1,8 @@
 //! Usage that workers report, the recent history that masters keep of it, and the merging of logs by time.
 //!
-//! None of this enters the Raft log. Each master keeps its own copy in memory.
+//! None of this enters the Raft log. Each master keeps its own copy in memory, and each worker a week of its own on disk.
 
+pub mod archive;
 pub mod autoscalers;
 pub mod documents;
 mod estimate;
@@ -9,10 +10,12 @@ mod history;
 pub mod merge;
 mod page;
 pub mod promql;
+mod space;
 
 pub use estimate::{Estimate, Recommendation};
 pub use history::{Adapted, FRESH_MS, History, Point};
 pub use page::Page;
+pub use space::{ClaimUsage, Space, Trend};
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -90,4 +93,34 @@ pub struct Report {
     pub traffic: Vec<Traffic>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub canaries: Vec<CanaryTraffic>,
+    /// Those that span all pods which this node has run for a workload.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workloads: Vec<WorkloadRecommendation>,
+    /// The file system of the data directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Space>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub claims: Vec<ClaimUsage>,
+    /// No resource is short now, although a pressure condition can stay true for a while.
+    pub is_relieved: bool,
+    /// The nodes to which the encrypted network needs a path, and has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tunnel_error: String,
+    /// Of a master: why its last backup to its own disk has failed.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_error: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkloadRecommendation {
+    pub workload: objects::problem::ObjectName,
+    pub containers: BTreeMap<String, Recommendation>,
+}
+
+/// The name under which a master shares its own report. No node's name contains a slash.
+pub fn master_key(name: &str) -> String {
+    format!("master/{name}")
 }
