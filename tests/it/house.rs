@@ -9,7 +9,8 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 20] = [
+const BRAINS: [&str; 21] = [
+    "problems",
     "backup-catalog",
     "volume-moves",
     "volume-mover",

@@ -1,0 +1,34 @@
+//! The problems that have ended: how they are recorded, and for how long.
+
+use objects::problem::{Problem, Time};
+use objects::{Key, Timestamp, record, registry};
+use state::{Op, View};
+
+const KEPT_MS: i64 = 7 * 86_400_000;
+/// Each has at most about 10 KB, and most have 1 KB. The namespace with the most loses its oldest.
+pub(crate) const KEPT_MAX: u64 = 2_000;
+
+pub(crate) fn key(open: &Problem, namespace: &str) -> Key {
+    Key::new(registry::PAST_PROBLEM, namespace, &format!("{}.{:.8}", open.metadata.name, open.metadata.uid))
+}
+
+/// Creates the PastProblem of an open problem.
+pub fn record(open: &Problem, namespace: &str, ended: Timestamp) -> Op {
+    let key = key(open, namespace);
+    let mut past = Problem { ended: Some(Time(ended).max(open.since)), silenced_until: None, ..open.clone() };
+    past.metadata.namespace = namespace.into();
+    past.metadata.name = key.name.to_string();
+    past.metadata.creation_timestamp = Time(ended);
+    Op::Create { key, object: record::encode(&past.to_object()) }
+}
+
+/// The deletions of the PastProblems that are too old or too many.
+pub(crate) fn expired(view: &View, now: Timestamp) -> Vec<Op> {
+    let all = view.list(registry::PAST_PROBLEM, "", None);
+    let (mut removed, mut young): (Vec<_>, Vec<_>) =
+        all.partition(|record| now.since_ms(record.header.created.unwrap_or_default()) > KEPT_MS);
+    young.sort_by_key(|record| record.header.revision);
+    let excess = stdx::excess::of_largest(young.iter().map(|record| (record.key.namespace.as_str(), 1)), KEPT_MAX);
+    removed.extend(excess.into_iter().map(|position| young[position]));
+    removed.into_iter().map(|record| Op::Delete { key: record.key.clone(), assumed: record.header.revision }).collect()
+}

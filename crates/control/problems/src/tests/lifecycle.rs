@@ -1,0 +1,111 @@
+//! When problems open and close, who sees them, and what is no problem.
+
+use super::{CRASH, NODE_DOWN, World};
+use objects::problem::{ObjectName, Severity};
+use objects::registry;
+
+fn broken(changes: &str) -> World {
+    let mut world = World::new();
+    world.change(changes);
+    world.run(30);
+    world
+}
+
+#[test]
+fn what_is_planned_or_has_ended_well_is_no_alarm() {
+    let job = "metadata: {ownerReferences: [{apiVersion: batch/v1, kind: Job, name: j, uid: j, controller: true}]}";
+    let retried = format!(
+        "Job j {{status: {{failed: 2, conditions: [{{type: Complete, status: 'True'}}]}}}}
+         Pod j-1 {{{job}, status: {{phase: Failed}}}}"
+    );
+    let drained = format!(
+        "{NODE_DOWN}\nNode a {{metadata: {{annotations: {{{}: x}}}}, spec: {{unschedulable: true}}}}",
+        objects::maintenance::DRAINED
+    );
+    for changes in [
+        "",
+        &retried,
+        &drained,
+        "Node b {spec: {unschedulable: true}}",
+        "Deployment web {spec: {replicas: 0}}\nPod web-1 null\nEndpointSlice web {endpoints: []}",
+        "Job migrate {spec: {template: {metadata: {labels: {a: m}}}}}\nService migrate {spec: {selector: {a: m}}}",
+        "PersistentVolumeClaim unused {status: {phase: Pending}}",
+    ] {
+        let mut world = broken(changes);
+        assert_eq!(world.run_until(900, |world| !world.alarms().is_empty()), None, "{changes}: {:?}", world.names());
+    }
+}
+
+#[test]
+fn a_short_fault_leaves_nothing() {
+    let mut world = World::new();
+    world.change(NODE_DOWN);
+    world.run(10);
+    world.repair();
+    assert_eq!(world.run_until(60, |world| !world.alarms().is_empty()), None);
+    assert_eq!(world.stored(registry::PAST_PROBLEM), []);
+}
+
+#[test]
+fn volumes_without_a_destination_are_one_notice() {
+    let open = broken("").stored(registry::PROBLEM);
+    let notices = Vec::from_iter(open.iter().filter(|one| !one.is_copy).map(|one| (one.reason.as_str(), one.severity)));
+    assert_eq!(notices, [("NoBackupDestination", Severity::Notice)]);
+}
+
+#[test]
+fn a_namespace_sees_only_its_own_part_of_a_dead_node() {
+    let world = broken(&format!("{NODE_DOWN}\nPod default/other {{spec: {{nodeName: a}}}}"));
+    let root = &world.alarms()[0];
+    let [ours, theirs] = [ObjectName::new("Ingress", "shop", "site"), ObjectName::new("Pod", "default", "other")];
+    assert!(root.concerns(&ours) && root.concerns(&theirs), "{root:?}");
+    let open = world.stored(registry::PROBLEM);
+    let copy = open.iter().find(|one| one.id() == "shop/node.a").unwrap();
+    assert!(copy.concerns(&ours) && !copy.concerns(&theirs) && copy.cause.is_empty() && copy.announcement == 0);
+}
+
+#[test]
+fn a_dead_node_hides_no_other_fault() {
+    let world = broken(&format!("{CRASH}\nNode b {{status: {{conditions: [{{type: Ready, status: Unknown}}]}}}}"));
+    assert_eq!(world.names(), ["kube-system/node.b NodeDown", "shop/deployment.web CrashLoop"]);
+}
+
+#[test]
+fn a_new_leader_keeps_the_problems_and_writes_nothing() {
+    let mut world = broken(NODE_DOWN);
+    world.run(60);
+    let revision = world.view().revision();
+    world.elect();
+    world.run(300);
+    assert_eq!(world.view().revision(), revision);
+}
+
+#[test]
+fn a_past_problem_keeps_its_events_for_seven_days() {
+    let event = "Event web-1.1 {type: Warning, reason: BackOff, message: restarting, involvedObject: {uid: web-1}}";
+    let mut world = broken(&format!("{CRASH}\n{event}"));
+    world.repair();
+    world.run(30);
+    let kept = |world: &World| {
+        Vec::from_iter(world.stored(registry::PAST_PROBLEM).iter().map(|one| one.events[0].message.clone()))
+    };
+    for (n_hours, n_kept) in [(167, 1), (2, 0)] {
+        world.now = world.now.plus_secs(n_hours * 3_600);
+        world.run(61);
+        assert_eq!(kept(&world), vec!["restarting"; n_kept]);
+    }
+}
+
+#[test]
+fn ten_thousand_broken_pods_neither_delay_nor_hide_another_problem() {
+    let mut world = World::new();
+    let status = "{status: {containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}}";
+    world.change(&String::from_iter((0..10_000).map(|i| format!("Pod default/p{i} {status}\n"))));
+    world.tick_with(500);
+    world.change(CRASH);
+    let is_reported = |world: &World| world.names().contains(&"shop/deployment.web CrashLoop".into());
+    (0..22).for_each(|_| world.tick_with(500));
+    assert!(is_reported(&world), "{:?}", world.names());
+    (0..20).for_each(|_| world.tick_with(500));
+    assert!(is_reported(&world) && world.alarms().len() == 22, "{:?}", world.names());
+}
