@@ -462,8 +462,8 @@ fn everything(wire: &Wire, admin: Option<&Credential>) -> BTreeSet<String> {
             let (kind, metadata) = (served.kind.kind, &item["metadata"]);
             assert!(metadata["labels"].get("tried").is_none(), "{kind} {} was changed", metadata["name"]);
             assert!(metadata.get("deletionTimestamp").is_none(), "{kind} {} was deleted", metadata["name"]);
-            // Events come and go by themselves.
-            if kind != "Event" || metadata["name"] == "y" {
+            // Events and problems come and go by themselves.
+            if !["Event", "Problem", "PastProblem"].contains(&kind) || metadata["name"] == "y" {
                 all.insert(format!("{kind} {}", metadata["name"]));
             }
         }

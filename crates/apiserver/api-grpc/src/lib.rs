@@ -3,9 +3,11 @@
 mod clients;
 mod envelope;
 pub mod health;
+mod history;
 mod move_plans;
 mod observe;
 mod placement;
+mod problems;
 mod search;
 mod status;
 mod streams;

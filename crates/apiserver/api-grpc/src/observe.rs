@@ -85,6 +85,19 @@ impl Observe for ObserveService {
         usage.map(Response::new).map_err(|status| to_tonic(&status))
     }
 
+    async fn problems(
+        &self,
+        raw: tonic::Request<pb::ProblemsRequest>,
+    ) -> Result<Response<pb::ProblemsResponse>, Status> {
+        let problems = crate::problems::list(&self.front, &sender_to("Problems", &raw)?, raw.into_inner()).await;
+        problems.map(Response::new).map_err(|status| to_tonic(&status))
+    }
+
+    async fn history(&self, raw: tonic::Request<pb::HistoryRequest>) -> Result<Response<pb::HistoryResponse>, Status> {
+        let history = crate::history::read(&self.front, &sender_to("History", &raw)?, raw.into_inner()).await;
+        history.map(Response::new).map_err(|status| to_tonic(&status))
+    }
+
     async fn search_logs(
         &self,
         raw: tonic::Request<pb::SearchLogsRequest>,

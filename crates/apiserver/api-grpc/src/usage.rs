@@ -4,21 +4,40 @@ use crate::Sender;
 use authz::Attributes;
 use front::Front;
 use front::accounting::NamespaceUsage;
-use metering::History;
+use metering::{History, Recommendation};
 use objects::needs::{Side, amounts};
+use objects::problem::ObjectName;
 use objects::selector::Selector;
 use objects::views::Container;
 use objects::{Record, Status, Timestamp, registry, resources};
 use protos::observe as pb;
+use std::collections::BTreeMap;
 
-fn of_pod(record: &Record, history: &History, now: Timestamp) -> Option<Vec<pb::ContainerUsage>> {
+/// What the containers of each workload have needed on any node.
+type Needs = BTreeMap<(ObjectName, String), Recommendation>;
+
+fn needs(namespace: &str, history: &History, now: Timestamp) -> Needs {
+    let mut needs = Needs::new();
+    let all = history.all_latest(now).flat_map(|(_, report)| &report.workloads);
+    for one in all.filter(|one| ["", &one.workload.namespace].contains(&namespace)) {
+        for (container, recommended) in &one.containers {
+            let largest = needs.entry((one.workload.clone(), container.clone())).or_default();
+            *largest = largest.max(*recommended);
+        }
+    }
+    needs
+}
+
+fn of_pod(record: &Record, history: &History, needs: &Needs, now: Timestamp) -> Option<Vec<pb::ContainerUsage>> {
     let (report, _) = history.latest(record.header.node_name.as_deref()?, now)?;
     let (uid, pod) = (record.header.uid.as_str(), record.value());
     let measured = report.pods.get(uid)?;
+    let workload = objects::workload_name::of(record.view());
     let of_container = |container: Container| {
         let (name, requests) = (container.name(), amounts(Side::Requests.of(&container.tree())));
         let used = measured.get(name)?;
-        let recommended = report.recommendations.get(uid).and_then(|containers| containers.get(name));
+        let own = report.recommendations.get(uid).and_then(|containers| containers.get(name));
+        let recommended = own.map(|own| own.with_predecessors(needs.get(&(workload.clone(), name.into())).copied()));
         let requested = |resource: &str| requests.get(resource).copied().unwrap_or(0);
         Some(pb::ContainerUsage {
             namespace: record.key.namespace.to_string(),
@@ -50,8 +69,9 @@ pub(crate) async fn usage(
     crate::placement::compute(front, sender, move |view| {
         let pods =
             view.list(registry::POD, &request.namespace, None).filter(|pod| selector.matches(&pod.header.labels));
+        let needs = needs(&request.namespace, &history.read(), now);
         Ok(pb::UsageResponse {
-            containers: pods.filter_map(|pod| of_pod(pod, &history.read(), now)).flatten().collect(),
+            containers: pods.filter_map(|pod| of_pod(pod, &history.read(), &needs, now)).flatten().collect(),
         })
     })
     .await

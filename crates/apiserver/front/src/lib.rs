@@ -83,12 +83,21 @@ pub struct Front {
     pub services: Arc<Services>,
 }
 
+/// Why the stored problems may be out of date.
+pub struct BlindSpot {
+    pub why: String,
+    /// The lost quorum, which no leader can store.
+    pub problem: Option<objects::problem::Problem>,
+}
+
 /// What a master's configuration adds to the pipeline.
 pub struct Services {
     pub authenticator: authn::Authenticator,
     pub limits: Limits,
     /// Unset where there is no Raft membership.
     pub masters: std::sync::OnceLock<relays::Masters>,
+    /// Unset where no leader looks for problems.
+    pub blind_spot: std::sync::OnceLock<Box<dyn Fn() -> Option<BlindSpot> + Send + Sync>>,
     audit: Option<audit::Log>,
     fairness: Fairness,
     ledger: accounting::Ledger,
@@ -118,6 +127,7 @@ impl Services {
             webhook_namespaces: Gates::new(WEBHOOK_NAMESPACE_CALLS_MAX),
             quotas: quotas::Quotas::new(),
             masters: std::sync::OnceLock::new(),
+            blind_spot: std::sync::OnceLock::new(),
             proxy_credential: Mutex::default(),
             connections: outbound::Pool::default(),
             limits,

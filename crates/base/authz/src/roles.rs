@@ -62,6 +62,8 @@ pub const SERVICES: &[(&str, Callers)] = &[
     ("balsa.cluster.v1.Cluster", Callers::Roles(&[Role::Admin, Role::Master])),
     ("balsa.cluster.v1.Cluster/Status", Callers::Roles(&[Role::Admin, Role::Master, Role::Reader])),
     ("balsa.cluster.v1.Cluster/Health", Callers::Roles(&[Role::Admin, Role::Master, Role::Reader])),
+    ("balsa.cluster.v1.Cluster/Overview", Callers::Roles(&[Role::Admin, Role::Master, Role::Reader])),
+    ("balsa.cluster.v1.Cluster/TestReceiver", Callers::Roles(&[Role::Admin])),
     ("balsa.cluster.v1.Cluster/AddMember", Callers::Roles(&[Role::Master])),
     ("balsa.cluster.v1.Cluster/JoinTokens", Callers::Roles(&[Role::Admin])),
     ("balsa.cluster.v1.Cluster/Backup", Callers::Roles(&[Role::Admin])),

@@ -213,8 +213,9 @@ impl Workers for Hub {
                 .map(|(name, value)| pb::Param { name: name.clone(), value: value.clone() })
                 .collect(),
         };
-        // A log search covers many nodes, and reports those that it cannot reach.
-        let patience = if call.what == "search" { Duration::ZERO } else { RECONNECT_WAIT_MAX };
+        // These cover many nodes, and report those that they cannot reach.
+        let patience =
+            if ["search", "history"].contains(&call.what.as_str()) { Duration::ZERO } else { RECONNECT_WAIT_MAX };
         let deadline = tokio::time::Instant::now() + patience;
         loop {
             if let Some(stream) = self.open_here(&call.node, open.clone()).await {

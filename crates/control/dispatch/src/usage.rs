@@ -27,7 +27,8 @@ impl Usage {
         }
     }
 
-    pub(crate) fn receive(&self, node: &str, report: Bytes, now: Timestamp) {
+    /// Records a report, and offers it to the other masters.
+    pub fn receive(&self, node: &str, report: Bytes, now: Timestamp) {
         if (1..=REPORT_BYTES_MAX).contains(&report.len()) {
             self.record(node, &report, now);
             self.own.lock().insert(node.into(), (Instant::now(), report));

@@ -231,6 +231,20 @@ impl Cluster for ClusterService {
         }))
     }
 
+    async fn overview(&self, _: Request<pb::OverviewRequest>) -> Result<Response<pb::OverviewResponse>, Status> {
+        let view = self.front.store.view();
+        let overview = tokio::task::spawn_blocking(move || crate::overview::of(&view)).await;
+        overview.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn test_receiver(
+        &self,
+        request: Request<pb::TestReceiverRequest>,
+    ) -> Result<Response<pb::TestReceiverResponse>, Status> {
+        crate::reporting::send_test(&self.front, &request.into_inner().settings.into_iter().collect()).await?;
+        Ok(Response::new(pb::TestReceiverResponse {}))
+    }
+
     async fn add_member(
         &self,
         request: Request<pb::AddMemberRequest>,

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use telemetry::Scrape;
 
 const NAMESPACES_MAX: usize = 50;
+const PROBLEMS_MAX: usize = 1_000;
 
 fn add_raft(node: &Node, scrape: &mut Scrape) {
     let (status, leadership) = (node.status(), node.store().leadership());
@@ -118,6 +119,24 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
     }
 }
 
+/// Namespaces take turns for the series, so that tenants can neither multiply them nor push out those of another.
+fn add_problems(view: &View, scrape: &mut Scrape) {
+    let mut all = stdx::fair::FairQueue::default();
+    let open = view.list(registry::PROBLEM, "", None).map(|record| problems::stored(record));
+    open.filter(|problem| !problem.is_copy).for_each(|problem| all.push(&problem.metadata.namespace.clone(), problem));
+    for problem in std::iter::from_fn(|| all.pop()).take(PROBLEMS_MAX) {
+        let severity = problem.severity.as_str().to_lowercase();
+        let labels = [
+            ("namespace", problem.metadata.namespace.as_str()),
+            ("problem", &problem.metadata.name),
+            ("reason", &problem.reason),
+            ("severity", &severity),
+            ("silenced", if problem.silenced_until.is_some() { "true" } else { "false" }),
+        ];
+        scrape.add("balsa_problem", "An open problem. `balsa problems` has its cause.", &labels, 1.0);
+    }
+}
+
 /// The namespaces with the highest values. The others have no series, so that tenants cannot multiply the series.
 fn highest<T: Ord>(
     all: &BTreeMap<String, NamespaceUsage>,
@@ -172,6 +191,7 @@ pub(crate) fn scrape(
     add_namespaces(&front.namespace_usage(&node.store().view()), is_leader, &mut scrape);
     if is_leader {
         add_cluster(&node.store().view(), &mut scrape);
+        add_problems(&node.store().view(), &mut scrape);
     }
     scrape.add("balsa_worker_sessions", "Workers that are connected to this master.", &[], hub.n_sessions() as f64);
     if let Ok(disk) = nix::sys::statvfs::statvfs(&dir.0) {

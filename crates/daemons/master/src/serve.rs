@@ -190,6 +190,7 @@ async fn serve(
     belong(&config, &dir, &start, &mut consensus, &api).await?;
     begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
     tokio::spawn(crate::fitness::record_start(site, start.identity.clone(), consensus.node.store()));
+    start_reporting(&start, &consensus, &api, controllers)?;
     crate::level_hold::serve(&consensus.node, &dir, &api.backups, start.bootstrap.is_some())?;
     let manifests = config.manifests.clone().unwrap_or_else(|| dir.path("manifests"));
     if config.manifests.is_some() && !manifests.is_dir() {
@@ -216,6 +217,19 @@ async fn serve(
         return Err(why);
     }
     end(consensus, api, &threads.raft).await
+}
+
+fn start_reporting(start: &Start, consensus: &Consensus, api: &Api, controllers: Controllers) -> Result<()> {
+    let reporter = crate::reporting::Reporter {
+        front: api.front.clone(),
+        node: consensus.node.clone(),
+        hub: consensus.hub.clone(),
+        images: api.cluster.images.clone(),
+        backups: api.backups.clone(),
+        name: start.identity.name.clone(),
+        leaders: Default::default(),
+    };
+    reporter.start(controllers).context("starting the detection of problems")
 }
 
 /// Reports to systemd once the master serves, or has waited a while for its quorum.

@@ -345,7 +345,7 @@ pub struct Logs {
     pub max_size: String,
     /// Number of log files of one container, the current one included, from 2 to 100. Default: 5.
     pub max_files: u64,
-    /// Time, in seconds, for which the logs of a deleted pod remain searchable. Default: 900.
+    /// Time, in seconds, for which the logs of a deleted pod remain searchable. Default: 604800, which is seven days.
     pub retention_seconds: u32,
     /// URL to which all container logs are sent with POST. Default: none.
     pub collector_url: Option<String>,
@@ -364,7 +364,7 @@ impl Default for Logs {
         Logs {
             max_size: "10Mi".into(),
             max_files: 5,
-            retention_seconds: 900,
+            retention_seconds: 7 * 86_400,
             collector_url: None,
             collector_format: "jsonl".into(),
             collector_headers: BTreeMap::new(),

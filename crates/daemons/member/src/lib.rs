@@ -23,6 +23,8 @@ mod reserve;
 pub mod startup;
 pub mod tunnel_process;
 pub mod worker;
+
+pub use agent::disk_space;
 mod worker_certificate;
 
 pub use agent::fitness;

@@ -21,6 +21,7 @@ pub use images::built_in::{ImageAccess, ImageSource};
 pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
+pub use monitor::disk_space;
 pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
 pub use node::fitness;
@@ -150,8 +151,7 @@ impl Shared {
         let network = network::State::new(base.clone(), events.clone(), up.clone());
         let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone()));
         let node = node::State::new(base.clone(), events.clone(), images.clone(), &network);
-        let health = node.health.subscribe();
-        let monitor = Arc::new(monitor::State::new(base.clone(), up, health, &network, volumes.mounts.clone()));
+        let monitor = Arc::new(monitor::State::new(base.clone(), up, &node, &network, volumes.mounts.clone()));
         let protection = node::protection::State::new(
             base.clone(),
             events.clone(),
@@ -314,6 +314,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| logs::retention::keep(&shared.logs)) => {}
             () = tasks::supervised(|| logs::shipping::keep(&shared.logs)) => {}
             () = tasks::supervised(|| monitor::keep(&shared.monitor)) => {}
+            () = tasks::supervised(|| monitor::storage::keep(&shared.monitor)) => {}
             () = tasks::supervised(|| monitor::awaited::keep(&shared.monitor)) => {}
             () = tasks::supervised(|| monitor::port::keep(&shared.monitor, &metrics_port, &shared.volumes.peers)) => {}
             () = tasks::supervised(|| images::keep_few(&shared.images)) => {}

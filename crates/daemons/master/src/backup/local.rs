@@ -108,6 +108,15 @@ impl Keeper {
         saved
     }
 
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.dir.0.clone()
+    }
+
+    /// Why the last backup to this master's disk has failed.
+    pub(crate) fn local_failure(&self) -> Option<String> {
+        self.local.failure.lock().clone()
+    }
+
     pub(super) async fn save_locally(&self) -> Result<PathBuf> {
         self.save_in_series(HOURLY.into(), Retention::LOCAL).await
     }

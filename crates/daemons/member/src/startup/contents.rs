@@ -23,7 +23,7 @@ const OF_SETUP: [&str; 10] = [
 ];
 
 /// What a worker or its pods hold open or create again while their directory is emptied, also with `.new`.
-const OF_RUNNING_WORKER: [&str; 16] = [
+const OF_RUNNING_WORKER: [&str; 18] = [
     "assignments",
     "containerd",
     "devices.json",
@@ -38,7 +38,9 @@ const OF_RUNNING_WORKER: [&str; 16] = [
     "objects",
     "persistent",
     "process",
+    "usage-history",
     "usage.json",
+    "workload-usage.json",
     "write-test",
 ];
 

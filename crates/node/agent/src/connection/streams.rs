@@ -62,6 +62,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         }
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &open, &sender, &mut incoming).await,
+        "history" => history(shared, &open, &sender, &mut incoming).await,
         "image" => crate::images::trial::serve(&shared.options, &shared.images.cache, &sender, &mut incoming).await,
         "clients" => crate::network::clients::serve(&shared.network, &open, &sender).await,
         "metrics" => metrics(shared, &open, &sender).await,
@@ -169,6 +170,20 @@ async fn metrics(shared: &Arc<Shared>, open: &pb::OpenStream, sender: &mpsc::Sen
         drop(sender.send(pb::Frame { channel: STDOUT, data: piece.to_vec().into() }).await);
     }
     Ok(())
+}
+
+/// The first frame from the master is the encoded request.
+async fn history(
+    shared: &Shared,
+    open: &pb::OpenStream,
+    sender: &mpsc::Sender<pb::Frame>,
+    incoming: &mut Incoming<pb::Frame>,
+) -> Result<(), Failed> {
+    let Some(Ok(first)) = incoming.next().await else { return Ok(()) };
+    let request = prost::Message::decode_length_delimited(first.data).map_err(|error| (400, error.to_string()))?;
+    let step_ms =
+        param(open, "stepMs").and_then(|text| text.parse().ok()).ok_or((400, "stepMs is missing".to_string()))?;
+    crate::monitor::archive::serve(&shared.monitor, request, step_ms, sender).await
 }
 
 /// The first frame from the master is the encoded request.

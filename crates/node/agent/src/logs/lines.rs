@@ -60,7 +60,7 @@ mod tests {
         let (path, long) = (dir.path().join("0.log"), "x".repeat(16_384));
         let entries = [format!("P {long}"), "F y".into(), "P fatal".into()];
         std::fs::write(&path, entries.map(|entry| format!("2026-01-01T00:00:00Z stdout {entry}\n")).concat()).unwrap();
-        let mut lines = Lines::open(&Log { pod: objects::Value::Null, container: "c".into(), path }).unwrap();
+        let mut lines = Lines::open(&Log { pod: objects::Value::Null.into(), container: "c".into(), path }).unwrap();
         let (lines, _) = lines.read(|_, _| true).unwrap().unwrap();
         assert_eq!(lines.iter().map(|line| line.text.len()).collect::<Vec<_>>(), [16_385, 5]);
     }

@@ -27,11 +27,13 @@ pub(crate) struct State {
     pods: Arc<Pods>,
     worlds: Worlds,
     events: Events,
+    /// By the pod's UID.
+    retained: parking_lot::Mutex<std::collections::BTreeMap<String, retention::Retained>>,
 }
 
 impl State {
     pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events) -> State {
-        State { options, pods, worlds, events }
+        State { options, pods, worlds, events, retained: Default::default() }
     }
 }
 

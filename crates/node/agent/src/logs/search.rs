@@ -50,7 +50,12 @@ impl Search<'_> {
                 && is_any_or(&request.pod, pod.name())
                 && self.selector.matches(&crate::network::labels(&pod.tree()))
         };
-        let logs: Vec<Log> = retention::all(self.state, |pod| is_selected(Pod::of(pod)))
+        let since_ms = self.state.options.now().0.saturating_sub(request.since_ns / 1_000_000).max(0);
+        let age_max = match request.since_ns {
+            ..=0 => retention::RECENT,
+            _ => retention::RECENT.max(Duration::from_millis(since_ms.unsigned_abs())),
+        };
+        let logs: Vec<Log> = retention::all(self.state, age_max, |pod| is_selected(Pod::of(pod)))
             .into_iter()
             .filter(|log| is_any_or(&request.container, &log.container))
             .collect();

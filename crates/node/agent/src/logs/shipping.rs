@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use stdx::Backoff;
 use telemetry::metrics::SHIPPED_LINES;
 
@@ -75,8 +75,9 @@ fn encode(collector: &Collector, node: &str, lines: &[LogLine]) -> (&'static str
 }
 
 /// Takes a block from each log in turn, so that a busy container does not hold up the others.
-fn collect(state: &State, sources: &mut BTreeMap<PathBuf, Source>) -> Batch {
-    let logs = retention::all(state, |_| true);
+fn collect(state: &State, sources: &mut BTreeMap<PathBuf, Source>, caught_up: Instant) -> Batch {
+    // The pods that were deleted during an outage of the collector are still due.
+    let logs = retention::all(state, retention::RECENT + caught_up.elapsed(), |_| true);
     sources.retain(|path, _| logs.iter().any(|log| log.path == *path));
     for log in &logs {
         if !sources.contains_key(&log.path)
@@ -137,10 +138,13 @@ async fn deliver(state: &State, collector: &Collector, lines: &[LogLine]) {
 pub(crate) async fn keep(state: &Arc<State>) {
     let Some(collector) = &state.options.logs.collector else { return std::future::pending().await };
     let mut sources = BTreeMap::new();
+    let mut caught_up = Instant::now();
     loop {
+        let started = Instant::now();
         let own = state.clone();
         let batch;
-        (batch, sources) = blocking(move || Ok((collect(&own, &mut sources), sources))).await.unwrap_or_default();
+        (batch, sources) =
+            blocking(move || Ok((collect(&own, &mut sources, caught_up), sources))).await.unwrap_or_default();
         for lines in batch.lines.chunks(REQUEST_LINES_MAX) {
             deliver(state, collector, lines).await;
         }
@@ -150,6 +154,7 @@ pub(crate) async fn keep(state: &Arc<State>) {
             .iter()
             .for_each(|(path, time_ns)| drop(runtime::files::replace(&position_file(path), time_ns.to_string())));
         if batch.lines.iter().map(prost::Message::encoded_len).sum::<usize>() < BATCH_BYTES {
+            caught_up = started;
             tokio::time::sleep(POLL).await;
         }
     }

@@ -60,6 +60,8 @@ pub(super) struct Claim {
     /// The name of the volume in the pod.
     pub(super) volume: String,
     pub(super) space: Space,
+    /// It is a directory on the node's disk.
+    pub(super) shares_disk: bool,
 }
 
 impl Node {
@@ -112,27 +114,12 @@ fn pod(state: &State, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
     if sandbox.ips.iter().all(|ip| *ip != state.options.node.address && crate::fitness::lacks_address(ip)) {
         interface = first.cgroup.as_ref().and_then(|group| statistics::interface(&group.path));
     }
-    let used: Vec<(String, String)> = objects::storage::claims_of(objects::views::Pod::of(&assignment.borrow().pod))
-        .into_iter()
-        .map(|used| (used.claim.name.to_string(), used.volume.to_string()))
-        .collect();
-    let volumes = paths::volumes_dir(&state.options.dir).join(&sandbox.uid);
-    let measure = |(name, volume): (String, String)| {
-        let user = (sandbox.uid.clone(), volume.clone());
-        // Only the driver is asked, because its file system can hang.
-        let space = if state.mounts.is_from_driver(&user) {
-            filesystems::reported(state.mounts.usage.lock().get(&user)?)?
-        } else {
-            filesystems::measure(&volumes.join(&volume))?
-        };
-        Some(Claim { name, volume, space })
-    };
     Some(Pod {
         namespace: sandbox.namespace.clone(),
         name: sandbox.name.clone(),
         uid: sandbox.uid.clone(),
         interface,
         containers,
-        claims: used.into_iter().filter_map(measure).collect(),
+        claims: super::storage::claims(state, &assignment),
     })
 }

@@ -1,5 +1,6 @@
 //! Measures the node, its containers and its ingress proxy: as reports for the masters, and as Prometheus metrics.
 
+pub(crate) mod archive;
 pub(crate) mod awaited;
 mod cadvisor;
 mod estimates;
@@ -9,7 +10,10 @@ mod own;
 mod paths;
 pub(crate) mod port;
 pub(crate) mod probes;
+pub(crate) mod storage;
 mod summary;
+
+pub use storage::disk_space;
 
 use crate::assigned::Pods;
 use crate::connection::Up;
@@ -34,6 +38,10 @@ pub(crate) struct State {
     worlds: Worlds,
     up: Up,
     health: watch::Receiver<Option<Outage>>,
+    pressure: watch::Receiver<crate::node::protection::Pressure>,
+    storage: Mutex<storage::Measured>,
+    /// The part of the history that is not on the disk yet.
+    bucket: Mutex<metering::archive::Bucket>,
     ingress_counts: IngressCounts,
     tunnel: crate::network::TunnelHealth,
     mounts: Arc<Mounts>,
@@ -49,7 +57,7 @@ impl State {
     pub(crate) fn new(
         Base { options, pods, worlds }: Base,
         up: Up,
-        health: watch::Receiver<Option<Outage>>,
+        node: &crate::node::State,
         network: &crate::network::State,
         mounts: Arc<Mounts>,
     ) -> State {
@@ -59,7 +67,10 @@ impl State {
             last_report: Mutex::default(),
             told_counters: Mutex::default(),
             up,
-            health,
+            health: node.health.subscribe(),
+            pressure: node.pressure.subscribe(),
+            storage: Mutex::default(),
+            bucket: Mutex::default(),
             ingress_counts: network.ingress_counts.clone(),
             tunnel: network.tunnel_health(),
             mounts,
@@ -179,6 +190,17 @@ fn limit_traffic(traffic: &mut Vec<Traffic>) {
     }
 }
 
+/// The workload of each pod, by the pod's UID.
+type Workloads = BTreeMap<String, objects::problem::ObjectName>;
+
+fn workloads(state: &State) -> Workloads {
+    let assigned = Vec::from_iter(state.pods.lock().iter().map(|(uid, pod)| (uid.to_string(), pod.subscribe())));
+    let name = |pod: watch::Receiver<crate::Assignment>| {
+        objects::workload_name::of(objects::views::Pod::of(&pod.borrow().pod))
+    };
+    assigned.into_iter().map(|(uid, pod)| (uid, name(pod))).collect()
+}
+
 /// Leaves each report for the next heartbeat.
 pub(crate) async fn keep(state: &Arc<State>) {
     if !state.options.measures {
@@ -198,7 +220,12 @@ pub(crate) async fn keep(state: &Arc<State>) {
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
             let mut report =
                 Report { sequence: state.options.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
-            estimates.update(state, &mut report);
+            let workloads = workloads(state);
+            estimates.update(state, &workloads, &mut report);
+            storage::add_to(state, &mut report);
+            paths::add_to(state, &mut report).await;
+            report.is_relieved = !state.pressure.borrow().is_acute;
+            archive::record(state, &workloads, &report).await;
             *state.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
             *state.last_report.lock() = report;
         }

@@ -1,4 +1,4 @@
-//! The page and the metrics of the encrypted network. These functions block.
+//! The page, the metrics and the reported faults of the encrypted network. All but `add_to` block.
 
 use super::State;
 use mesh::status::{PathState, Status};
@@ -26,9 +26,32 @@ pub(super) fn page(state: &State, checks_idle_peers: bool) -> String {
     }
 }
 
+fn has_device(state: &State) -> bool {
+    state.options.network.is_some() && nix::net::if_::if_nametoindex(mesh::DEVICE).is_ok()
+}
+
+pub(super) async fn add_to(state: &State, report: &mut metering::Report) {
+    const STATUS_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+    const UNREACHABLE_MAX: usize = 50;
+    if let Some(failure) = state.tunnel.failure() {
+        report.tunnel_error = failure.message;
+        return;
+    }
+    let Some(network) = state.options.network.as_ref() else { return };
+    if !has_device(state) {
+        return;
+    }
+    match tokio::time::timeout(STATUS_MAX, Process(&network.run_dir).status()).await {
+        Ok(Ok(status)) => {
+            let unreachable = status.peers.into_iter().filter(|peer| peer.path == PathState::Unreachable);
+            report.unreachable = unreachable.take(UNREACHABLE_MAX).map(|peer| peer.name).collect();
+        }
+        Ok(Err(_)) | Err(_) => report.tunnel_error = "the tunnel process does not respond".into(),
+    }
+}
+
 pub(super) fn add_metrics(state: &State, scrape: &mut Scrape) {
-    let has_device = state.options.network.is_some() && nix::net::if_::if_nametoindex(mesh::DEVICE).is_ok();
-    if !has_device && state.tunnel.failure().is_none() {
+    if !has_device(state) && state.tunnel.failure().is_none() {
         return;
     }
     let status = status(state, false);

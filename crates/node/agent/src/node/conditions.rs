@@ -24,7 +24,7 @@ pub(super) fn all(state: &State) -> Vec<Value> {
     if let Some(outage) = &*state.health.borrow() {
         add(RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message());
     }
-    let super::protection::Pressure { short, is_of_claims } = state.pressure.borrow().clone();
+    let super::protection::Pressure { short, is_of_claims, .. } = state.pressure.borrow().clone();
     if short.contains(&Resource::Memory) {
         add("MemoryPressure", true, "KubeletHasInsufficientMemory", "worker has insufficient memory available");
     } else {

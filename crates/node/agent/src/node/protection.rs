@@ -24,6 +24,8 @@ pub(crate) struct Pressure {
     pub(crate) short: Vec<Resource>,
     /// The disk is short because of claims, and has room for other pods.
     pub(crate) is_of_claims: bool,
+    /// A resource is short now. `short` also has those of the transition period.
+    pub(crate) is_acute: bool,
 }
 
 /// For freeing resources and evicting pods.
@@ -256,7 +258,9 @@ async fn evict_for(state: &State, pod: Pod<'_>, resource: Resource, Shortage { a
 }
 
 async fn relieve_disk(state: &State, episode: &mut Episode, shortage: Shortage) {
+    let data = state.options.dir.clone();
     let has_freed = crate::logs::retention::expire(&state.logs, Duration::ZERO).await
+        || crate::tasks::off_thread(move || crate::monitor::archive::shed(&data)).await == Some(true)
         || crate::images::reclaim(&state.images).await;
     if has_freed || !episode.is_due(shortage) {
         return;
@@ -291,7 +295,7 @@ async fn relieve(state: &State, protection: Protection) {
             }
             None => state.writers.release(),
         }
-        let now = Pressure { short: last_short.keys().copied().collect(), is_of_claims };
+        let now = Pressure { short: last_short.keys().copied().collect(), is_of_claims, is_acute: !short.is_empty() };
         state.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, shortage)) = short.first() else { continue };
         if is_of_disk(resource) {

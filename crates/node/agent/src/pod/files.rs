@@ -89,7 +89,7 @@ impl Task<'_> {
         tokio::task::spawn_blocking(move || drop(events.blocking_send(Event::Measured(usage::measure(&dir, &names)))));
     }
 
-    /// A finished pod keeps its logs, unless it was evicted.
+    /// A finished pod keeps its logs. Those of an evicted one count as a deleted pod's, which a full disk drops.
     pub(super) fn clean_finished(&self) {
         if self.is_evicted() { self.clean() } else { self.clean_volumes() }
     }
@@ -99,7 +99,7 @@ impl Task<'_> {
         self.clean_volumes();
         // What remains is removed with the other leftovers of pods.
         drop(tasks::blocking(|| runtime::tree::remove(&messages_dir(&self.shared.options.dir).join(&self.uid))));
-        if !self.is_evicted() && logs::retention::retain(&self.shared.logs, Pod::of(&self.assignment.pod)) {
+        if logs::retention::retain(&self.shared.logs, Pod::of(&self.assignment.pod)) {
             return;
         }
         let logs = log_dir(&self.shared.options.dir, &self.uid);

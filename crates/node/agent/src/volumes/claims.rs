@@ -162,6 +162,22 @@ pub(crate) fn on_disk_of(assignment: &crate::Assignment, data: &Path) -> Vec<(Pa
     Pod::of(&assignment.pod).spec().volumes().iter().filter_map(of_volume).collect()
 }
 
+/// The directory of each volume of the class `local` that the pod uses, by its name in the pod.
+pub(crate) fn local_directories(
+    assignment: &crate::Assignment,
+    data: &Path,
+) -> std::collections::BTreeMap<String, PathBuf> {
+    let sources = Sources { assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
+    let of_claim = |used: objects::storage::ClaimUse| {
+        let csi = PersistentVolume::of(bound(&sources, &used.volume).ok()?.1).spec().csi();
+        if csi.driver() != LOCAL_DRIVER {
+            return None;
+        }
+        Some((used.volume.to_string(), disks::Store::in_data_dir(data).path(csi.volume_handle(), "").ok()?))
+    };
+    objects::storage::claims_of(Pod::of(&assignment.pod)).into_iter().filter_map(of_claim).collect()
+}
+
 async fn mount_nfs(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     std::fs::create_dir_all(at)?;
     let mut command = tokio::process::Command::new("mount");
