@@ -9,6 +9,7 @@ use crate::project::Project;
 use crate::traces::FirstStarts;
 use crate::{hosts, warn};
 use anyhow::{Context, Result, anyhow, bail};
+use cli_support::problems::{self, List};
 use cli_support::rest::{self, JSON};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
@@ -253,6 +254,12 @@ impl<'a> Executor<'a> {
 
     async fn explain(&self, object: &Value, why: &str, cluster: &Inventory) -> String {
         let mut lines = vec![format!("{} is not ready: {}", subject(object), printable(&(self.hide)(why)))];
+        let problems = List::fetch_or_doubt(&self.project.cluster.rest.access(), &self.project.namespace).await;
+        let name = object::problem_name(object);
+        if let Some(root) = problems.about(&name).filter(|problem| problem.object != name) {
+            let text = format!("The root cause: {}. {}", problems::sentence(root), root.remedy);
+            lines.push(printable(&(self.hide)(&text)));
+        }
         let present = self.project.live(cluster).counterpart(object).filter(|present| is_workload(present));
         if let Some(pod) = present.and_then(|present| progress::worst_pod(present, cluster)) {
             let probe = Pod::of(pod).spec().containers().first().unwrap_or_default().startup_probe();

@@ -89,6 +89,12 @@ pub(crate) fn owner(object: &Value) -> Option<String> {
     object.annotation(SERVICE).map(compose::label)
 }
 
+/// As a Problem names it.
+pub(crate) fn problem_name(object: &Value) -> objects::problem::ObjectName {
+    let object = objects::views::Object::of(object);
+    objects::problem::ObjectName::new(object.kind(), object.namespace(), object.name())
+}
+
 pub(crate) fn is_workload(object: &Value) -> bool {
     WORKLOADS.contains(&kind(object))
 }

@@ -43,18 +43,8 @@ pub(crate) fn worst_pod<'a>(workload: &'a Value, cluster: &'a Inventory) -> Opti
     current_pods(workload, cluster).max_by_key(|pod| (!has_condition(pod, "Ready"), restarts(pod)))
 }
 
-/// The pod is deleted by a rollback, so the cause does not name it.
 fn cause(pod: &Value, cluster: &Inventory) -> String {
-    let status = Pod::of(pod).status().container_statuses().first().unwrap_or_default();
-    let exit = [status.state().terminated(), status.last_state().terminated()].into_iter().find(|exit| exit.is_set());
-    match (exit, status.state().waiting().reason()) {
-        (Some(exit), _) if exit.reason() == "StartError" => format!("its command cannot start: {}", exit.message()),
-        (Some(exit), "" | "CrashLoopBackOff") => {
-            let reason = if exit.reason() == "OOMKilled" { ", because it exceeded its memory limit" } else { "" };
-            format!("{} exited with {}{reason}", status.name(), exit.exit_code().unwrap_or_default())
-        }
-        _ => causes::of_pod(pod, cluster).unwrap_or("its pods are starting".into()),
-    }
+    causes::of_pod(pod, cluster).unwrap_or("its pods are starting".into())
 }
 
 fn of_workload(present: &Value, needed: Condition, cluster: &Inventory) -> Progress {

@@ -1,13 +1,14 @@
-//! Why an object of the target does not work. Pure.
+//! Whether an object of the target works yet, for commands that wait for it. The causes are those of `problems`. Pure.
 
 use crate::Inventory;
 use crate::group_and_kind;
 use crate::{hold, pods};
-use objects::compose::{DEPENDS_ON, Dependency, UNKEPT_VOLUME};
+use objects::compose::UNKEPT_VOLUME;
+use objects::kinds::ingress::{backend_fault, backends};
 use objects::kinds::node::condition;
 use objects::views::{
-    ClaimPhase, ConditionStatus, Event, Ingress, Object, PersistentVolumeClaim, Pod, PodPhase, Route, Service,
-    ServicePort, ServiceType, Workload,
+    ClaimPhase, Event, Ingress, IngressBackend, Object, PersistentVolumeClaim, Pod, PodPhase, Route, Service,
+    ServiceType, Workload,
 };
 use objects::{Value, ValueExt, json};
 use serde::Serialize;
@@ -35,12 +36,14 @@ pub fn is_checked(object: &Value) -> bool {
     }
 }
 
-fn warnings<'a>(object: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
+fn events<'a>(object: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
     let object = Object::of(object);
     let events = cluster.all("Event", object.namespace());
-    events.filter(move |event| {
-        Event::of(event).type_() == "Warning" && Event::of(event).involved_object().uid() == object.uid()
-    })
+    events.filter(move |event| Event::of(event).involved_object().uid() == object.uid())
+}
+
+fn warnings<'a>(object: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
+    events(object, cluster).filter(|event| Event::of(event).type_() == "Warning")
 }
 
 pub fn last_warning(object: &Value, cluster: &Inventory) -> Option<String> {
@@ -58,25 +61,9 @@ fn message<'a>(object: &'a Value, ty: &str, status: &str) -> Option<&'a str> {
 }
 
 pub fn of_pod(pod: &Value, cluster: &Inventory) -> Option<String> {
-    if Pod::of(pod).spec().scheduling_gates().iter().any(|gate| gate.name() == DEPENDS_ON) {
-        let all: Vec<Dependency> = serde_json::from_str(pod.annotation(DEPENDS_ON)?).ok()?;
-        return Some(format!("it waits for {}", Vec::from_iter(all.into_iter().map(|one| one.name)).join(", ")));
-    }
-    let statuses =
-        Pod::of(pod).status().init_container_statuses().iter().chain(Pod::of(pod).status().container_statuses());
-    for status in statuses.filter(|status| status.ready() != Some(true)) {
-        let code = status.state().terminated().exit_code().or(status.last_state().terminated().exit_code());
-        match (status.state().waiting().reason(), code) {
-            ("" | "CrashLoopBackOff", Some(code)) => {
-                let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|path| pod.text(path));
-                return Some(format!("{} exited with {code}; see `kubectl logs -n {namespace} {name}`", status.name()));
-            }
-            ("" | "ContainerCreating" | "PodInitializing", _) => {}
-            (reason, _) => return Some(format!("{reason}: {}", status.state().waiting().message())),
-        }
-    }
-    let stated = message(pod, "PodScheduled", "False").or(Pod::of(pod).status().member("message").as_str());
-    stated.map(String::from).or_else(|| last_warning(pod, cluster))
+    let mut events = Vec::from_iter(events(pod, cluster).map(Event::of));
+    events.sort_by_key(|event| event.metadata().resource_version().parse::<u64>().ok());
+    problems::pod::diagnose(Pod::of(pod), &events).cause()
 }
 
 fn of_workload(workload: &Value, cluster: &Inventory) -> Cause {
@@ -163,39 +150,15 @@ fn of_ingress(ingress: &Value, cluster: &Inventory) -> Cause {
     if let Some(reading) = crate::ingress::read(ingress, cluster).filter(|reading| reading.is_closed) {
         return Some((State::Failed, [reading.problems, reading.unresolved].concat().join("; ")));
     }
-    for backend in objects::kinds::ingress::backends(Ingress::of(ingress)).map(|backend| backend.service()) {
-        let (name, port) = (backend.name(), backend.port());
-        let is_it = |one: ServicePort| {
-            if port.name().is_empty() { one.port() == port.number() } else { one.name() == port.name() }
-        };
-        let has_port = |service: Service| {
-            service.spec().type_() == ServiceType::ExternalName || service.spec().ports().iter().any(is_it)
-        };
-        if cluster.knows("Service", namespace)
-            && !cluster.get("Service", namespace, name).map(Service::of).is_some_and(has_port)
-        {
-            return Some((State::Failed, format!("there is no Service {name} with the port {}", port.tree())));
-        }
+    let fault = |backend: IngressBackend| {
+        backend_fault(backend, cluster.get("Service", namespace, backend.service().name()).map(Service::of))
+    };
+    if cluster.knows("Service", namespace)
+        && let Some(why) = backends(Ingress::of(ingress)).find_map(fault)
+    {
+        return Some((State::Failed, why));
     }
     of_address(ingress, cluster).or_else(|| Some((State::Warning, last_warning(ingress, cluster)?)))
-}
-
-fn of_route(route: &Value) -> Cause {
-    let route = Route::of(route);
-    let status = route.status();
-    let conditions = status
-        .parents()
-        .iter()
-        .flat_map(|parent| parent.conditions())
-        .chain(status.listeners().iter().flat_map(|listener| listener.conditions()))
-        .chain(status.conditions());
-    let required =
-        Vec::from_iter(conditions.filter(|one| ["Accepted", "ResolvedRefs", "Programmed"].contains(&one.type_())));
-    if required.is_empty() {
-        return Some((State::Waiting, "no controller has accepted it".into()));
-    }
-    let unmet = required.iter().find(|one| one.status() != ConditionStatus::True)?;
-    Some((State::Waiting, format!("{}: {}", unmet.reason(), unmet.message())))
 }
 
 /// `None` for an object that works.
@@ -205,7 +168,7 @@ pub fn of(object: &Value, cluster: &Inventory) -> Cause {
         "Ingress" => of_ingress(object, cluster),
         "Service" => of_address(object, cluster),
         kind if pods::WORKLOADS.contains(&kind) => of_workload(object, cluster),
-        _ => of_route(object),
+        _ => Some((State::Waiting, problems::unmet_condition(Route::of(object))?)),
     }
 }
 

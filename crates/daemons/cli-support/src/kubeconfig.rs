@@ -58,6 +58,12 @@ fn document_of(servers: &[(String, String)], current: &str, ca: &str, user: obje
     serde_json::to_string_pretty(&document).expect("a JSON value serialises") + "\n"
 }
 
+/// Says that the user's certificate has expired, or will soon.
+pub fn expiry_warning(access: &Access) -> Option<String> {
+    let user = pki::Presented::of_pem(&access.identity.as_ref()?.certificate).ok()?;
+    pki::expiry::warning(&user, &access.ca, std::time::SystemTime::now())
+}
+
 /// How our own verbs reach the cluster.
 pub fn read(path: &Path) -> Result<Access> {
     // The version is taken first, so that a change during the read is not missed.
@@ -74,8 +80,7 @@ pub fn read(path: &Path) -> Result<Access> {
         let why = "neither certificate-authority-data nor certificate-authority is set";
         anyhow::bail!("cannot load kubeconfig {}: invalid kubeconfig: {why}", path.display());
     }
-    let user = access.identity.as_ref().and_then(|identity| pki::Presented::of_pem(&identity.certificate).ok());
-    if let Some(warning) = user.and_then(|user| pki::expiry::warning(&user, &access.ca, std::time::SystemTime::now())) {
+    if let Some(warning) = expiry_warning(&access) {
         EXPIRY_WARNING.call_once(|| eprintln!("Warning: {warning}"));
     }
     if login.is_none()

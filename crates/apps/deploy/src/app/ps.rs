@@ -8,10 +8,12 @@ use crate::progress::{self, Progress};
 use crate::{hosts, urls};
 use anyhow::Result;
 use cli_support::output::{Format, print_table};
+use cli_support::problems::{self, List};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
 use objects::Value;
 use objects::compose::Condition;
+use objects::problem::Problem;
 use objects::views::{Pod, Workload};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -66,7 +68,7 @@ fn print_tasks(rows: &[Row]) {
     }
 }
 
-fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
+fn row<'a>(workload: &'a Value, live: LiveState<'a>, problems: &List) -> Row<'a> {
     let (view, service) = (Workload::of(workload), name(workload));
     let replicas =
         view.spec().replicas().or(view.spec().parallelism()).or(view.status().desired_number_scheduled()).unwrap_or(0);
@@ -76,6 +78,9 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
     let ready = pods.iter().filter(|pod| has_condition(pod, "Ready")).count();
     let runs = object::is_task(workload).then(|| tasks::runs(workload, live, cli_support::now()));
     let (state, cause) = match progress::of(workload, Condition::Ready, live.cluster) {
+        _ if let Some(problem) = problems.about(&object::problem_name(workload)) => {
+            ("failing", problems::sentence(problem))
+        }
         _ if let Some(runs) = &runs => state_of_task(runs),
         _ if has_condition(workload, "Complete") => ("completed", String::new()),
         _ if view.spec().replicas() == Some(0) => ("stopped", String::new()),
@@ -103,13 +108,17 @@ fn row<'a>(workload: &'a Value, live: LiveState<'a>) -> Row<'a> {
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     let project = args.scope.project().await?;
-    let (cluster, history) =
-        project.read_with_history(&[&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event]].concat()).await?;
+    let kinds = [&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event]].concat();
+    let access = project.cluster.rest.access();
+    let (read, problems) =
+        tokio::join!(project.read_with_history(&kinds), List::fetch_or_doubt(&access, &project.namespace));
+    let (cluster, history) = read?;
     let live = project.live(&cluster);
-    let mut rows = Vec::from_iter(live.own(&object::WORKLOADS).map(|workload| row(workload, live)));
+    let mut rows = Vec::from_iter(live.own(&object::WORKLOADS).map(|workload| row(workload, live, &problems)));
     rows.sort_by_key(|row| row.service);
+    let hide = |text: String| history.0.iter().fold(text, |text, release| release.contents.variables.hide(&text));
     for row in &mut rows {
-        row.cause = history.0.iter().fold(row.cause.clone(), |text, release| release.contents.variables.hide(&text));
+        row.cause = hide(row.cause.clone());
     }
     if args.output == Format::Json {
         println!("{}", serde_json::to_string_pretty(&objects::json!({"services": rows}))?);
@@ -126,6 +135,13 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     rows.iter()
         .filter(|row| !row.cause.is_empty())
         .for_each(|row| eprintln!("{}: {}", row.service, printable(&row.cause)));
+    let is_unmentioned = |problem: &&Problem| {
+        let own = live.own(&REMOVED_KINDS).any(|one| problem.concerns(&object::problem_name(one)));
+        own && rows.iter().all(|row| !row.cause.starts_with(&problem.summary))
+    };
+    for problem in problems.alarms().filter(is_unmentioned) {
+        eprintln!("{}", printable(&hide(problems::sentence(problem))));
+    }
     if let Some(last) = history.intended().filter(|release| release.is_unfinished()) {
         eprintln!("Release {} is not complete; see `balsa app history`.", last.number);
     }
