@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn every_master_is_named_and_what_stands_for_all_first() {
-        let (status, access) = crate::verbs::two_masters();
+        let (status, access) = crate::status::masters::two_masters();
         let told = |first: &str| {
             let servers = servers(&access.at(first), &status);
             servers.iter().map(|(name, address)| format!("{name}={address}")).collect::<Vec<_>>().join(" ")

@@ -4,9 +4,9 @@ use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Deploy an application", &["deploy", "app", "apply", "rollout", "image", "import", "start", "volume", "delete"]),
-    ("Inspect and debug", &["status", "get", "describe", "logs", "exec", "top", "ui", "explain", "plan"]),
+    ("Inspect and debug", &["status", "problems", "get", "describe", "logs", "exec", "top", "ui", "explain", "plan"]),
     ("Set up a host", &["init", "join", "doctor", "master", "worker"]),
-    ("Operate the cluster", &["members", "node", "network", "upgrade", "backup", "recover", "rejoin"]),
+    ("Operate the cluster", &["notify", "members", "node", "network", "upgrade", "backup", "recover", "rejoin"]),
     ("Manage access and keys", &["kubeconfig", "token", "revoke", "ca", "encryption"]),
     ("Develop and test", &["dev", "chaos", "hollow"]),
     ("Other commands", &["version", "completion"]),

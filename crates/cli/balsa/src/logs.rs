@@ -25,9 +25,10 @@ pub(crate) struct Args {
     /// Print only the lines that match this regular expression.
     #[arg(long, value_name = "RE")]
     grep: Option<String>,
-    /// Print only the lines that are newer than this duration, such as 30s, 10m or 1h.
-    #[arg(long, value_parser = parse_since)]
-    since: Option<i64>,
+    /// Print only the lines that are newer than this duration, such as 10m or 7d. This includes the pods that
+    /// were replaced in that time.
+    #[arg(long, value_parser = cli_support::text::duration)]
+    since: Option<std::time::Duration>,
     /// Stream new log lines as they are written.
     #[arg(short, long)]
     follow: bool,
@@ -40,10 +41,6 @@ pub(crate) struct Args {
     /// Prefix each line with its timestamp.
     #[arg(long)]
     timestamps: bool,
-}
-
-fn parse_since(text: &str) -> Result<i64, &'static str> {
-    objects::time::parse_duration_ms(text).ok_or("must be a duration such as 30s, 10m or 1h")
 }
 
 fn shown(line: &LogLine, args: &Args) -> Vec<u8> {
@@ -68,7 +65,7 @@ async fn search(args: &Args, pod: String) -> Result<()> {
         pod,
         container: args.container.clone(),
         pattern: args.grep.clone().unwrap_or_default(),
-        since_ns: args.since.map_or(0, |ms| (cli_support::now().0 - ms).max(0) * 1_000_000),
+        since_ns: args.since.map_or(0, |since| cli_support::text::ago(since).0.max(1) * 1_000_000),
         follow: args.follow,
     };
     let print =

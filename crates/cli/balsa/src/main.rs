@@ -10,16 +10,18 @@ mod help;
 mod image;
 mod kinds;
 mod logs;
-mod margin;
 mod members;
 mod network;
+mod notify;
 mod panics;
 mod pause;
 mod placement;
 mod pod_choice;
+mod problems;
 #[cfg(test)]
 mod reference;
 mod rollout;
+mod status;
 mod top;
 mod trust;
 mod user;
@@ -183,6 +185,13 @@ enum Command {
         after_help = "Examples:\n  balsa hollow --nodes 1000\n  balsa hollow --nodes 50 --prefix big --cpu 64 --no-taint"
     )]
     Hollow(hollow::Args),
+    /// List what is wrong, with its cause and the remedy.
+    ///
+    /// Exits with 1 if a warning or a critical problem is open, and with 2 if that is unknown.
+    #[command(
+        after_help = "Examples:\n  balsa problems\n  balsa problems -n shop --since 24h\n  balsa problems -o json"
+    )]
+    Problems(problems::Args),
     #[command(flatten)]
     User(Box<verbs::Verb>),
     /// Print this program's version, commit and feature level.
@@ -398,6 +407,7 @@ fn run() -> u8 {
                 return INCONCLUSIVE;
             }
         },
+        Command::Problems(args) => return problems::run(&args),
         Command::User(verb) => verbs::run(*verb),
         Command::Pause => pause::run(),
         Command::ProcessShim { dir } => runtime::shim::run(&dir).map_err(Into::into),

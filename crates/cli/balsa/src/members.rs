@@ -314,7 +314,7 @@ pub(crate) fn list(at: &Where, output: Format) -> Result<()> {
             }
             println!("{}", serde_json::to_string_pretty(&members)?);
         }
-        Format::Text => crate::verbs::print_members(&status, answering.as_ref()),
+        Format::Text => crate::status::print_members(&status, answering.as_ref()),
     }
     Ok(())
 }
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn a_new_master_is_sent_to_one_that_answers() {
-        let (status, access) = crate::verbs::two_masters();
+        let (status, access) = crate::status::masters::two_masters();
         let server = |named: &str| server_to_join(&access.at(named), &status, "");
         assert_eq!(server("m1:6443"), "m2:6443", "m1 may be the one that is gone");
         assert_eq!(server("127.0.0.1:6443"), "m2:6443");

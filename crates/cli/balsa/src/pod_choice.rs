@@ -5,8 +5,14 @@ use anyhow::{Context, Result, ensure};
 use objects::views::{Condition, Pod, PodPhase};
 use objects::{Value, registry};
 
-const WITH_SELECTOR: [objects::KindId; 5] =
-    [registry::DEPLOYMENT, registry::STATEFUL_SET, registry::DAEMON_SET, registry::REPLICA_SET, registry::JOB];
+const WITH_SELECTOR: [objects::KindId; 6] = [
+    registry::REPLICATION_CONTROLLER,
+    registry::DEPLOYMENT,
+    registry::STATEFUL_SET,
+    registry::DAEMON_SET,
+    registry::REPLICA_SET,
+    registry::JOB,
+];
 
 /// The label selector of the workload that `word` names. `None` if it names anything else.
 pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {

@@ -13,7 +13,7 @@ use protos::objects as pb;
 use std::path::PathBuf;
 use tokio_stream::StreamExt;
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub(crate) struct Scope {
     #[command(flatten)]
     pub(crate) at: Where,

@@ -5,16 +5,13 @@ use crate::trust;
 use crate::user::{self, Scope};
 use anyhow::Result;
 use clap::Subcommand;
-use cli_support::connection::{Where, is_overdue, present_status, status_json};
+use cli_support::connection::Where;
 use cli_support::output::{Format, TableFormat};
-use objects::Timestamp;
-use protos::cluster as pb;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Show the cluster's leader, term, members and replication lag.
+    /// Show the cluster's problems, nodes, projects, backups, certificates and masters.
     ///
     /// Works as long as any master is reachable.
     #[command(after_help = "Examples:\n  balsa status\n  balsa status --kubeconfig admin.kubeconfig -o json")]
@@ -25,6 +22,9 @@ pub(crate) enum Verb {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
+    /// Send a message when a problem opens or ends.
+    #[command(subcommand, after_help = "Examples:\n  balsa notify add https://ntfy.sh/TOPIC\n  balsa notify list")]
+    Notify(crate::notify::Verb),
     /// Withdraw the certificates of a user or a worker.
     #[command(after_help = "Examples:\n  balsa revoke user alice\n  balsa revoke worker worker-3")]
     #[command(subcommand)]
@@ -129,8 +129,10 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  balsa logs deployment/web\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
     )]
     Logs(crate::logs::Args),
-    /// Show the CPU and memory usage of containers, and recommend requests.
-    #[command(after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend\n  balsa top namespaces")]
+    /// Show the current and past usage of CPU, memory and disks, and recommend requests.
+    #[command(
+        after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend\n  balsa top --since 7d\n  balsa top volumes -A"
+    )]
     Top(crate::top::Args),
     /// Show and switch the encrypted network between nodes.
     #[command(subcommand, after_help = "Examples:\n  balsa network encryption on\n  balsa network status")]
@@ -144,7 +146,9 @@ pub(crate) enum Verb {
     #[command(after_help = "Examples:\n  balsa plan -f web.yaml")]
     Plan(crate::placement::Plan),
     /// Serve the web dashboard on this host, with the credentials of your kubeconfig.
-    #[command(after_help = "Examples:\n  balsa ui\n  balsa ui --port 8001 --no-browser")]
+    #[command(
+        after_help = "Examples:\n  balsa ui\n  balsa ui --port 8001 --no-browser\n  balsa ui '#/pods/shop/web-1'"
+    )]
     Ui {
         #[command(flatten)]
         at: Where,
@@ -178,28 +182,8 @@ pub(crate) enum Verb {
 
 pub(crate) fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Status { at, output } => {
-            let status = present_status(&at.access()?)?;
-            if output == Format::Json {
-                println!("{}", serde_json::to_string_pretty(&status_json(&status))?);
-                return Ok(());
-            }
-            let leader = if status.leader.is_empty() { "none" } else { &status.leader };
-            println!(
-                "leader {leader}   term {}   revision {}   reported by {}",
-                status.term, status.revision, status.answered_by
-            );
-            print_members(&status, None);
-            crate::margin::lines(&status, cli_support::now()).iter().for_each(|line| println!("{line}"));
-            println!("feature level {}{}", status.feature_level, waiting(&status));
-            if let Some(registry) = &status.registry {
-                println!("{}", crate::image::status_line(registry));
-            }
-            if let Some(backup) = &status.backup {
-                println!("{}", backup_line(backup, cli_support::now()));
-            }
-            Ok(())
-        }
+        Verb::Status { at, output } => crate::status::run(&at, output),
+        Verb::Notify(verb) => crate::notify::run(verb),
         Verb::Token { verb: Some(verb), .. } => trust::tokens::run(verb),
         Verb::Token { verb: None, at, output } => trust::tokens::print(&at, output),
         Verb::Revoke(verb) => trust::revoke::run(verb),
@@ -223,103 +207,5 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Exec { scope, pod, container, stdin, command } => {
             user::exec(&scope, &crate::pod_choice::resolve(&scope, "exec", &pod)?, &container, stdin, &command)
         }
-    }
-}
-
-fn backup_line(backup: &pb::BackupStatus, now: Timestamp) -> String {
-    let age = match backup.last_at_ms {
-        0 => "none yet".into(),
-        at => format!("{} old", objects::time::age(Some(&Timestamp(at).rfc3339()), now)),
-    };
-    let last = match backup.failure.as_str() {
-        "" => format!("last scheduled backup {} by {}, {age}", backup.last_file, backup.by),
-        why => format!("the last scheduled backup FAILED on {} ({why}); last successful backup: {age}", backup.by),
-    };
-    let overdue = match is_overdue(backup, now) {
-        true => {
-            ": OVERDUE; check that the leader's configuration has a `backup:` section. (If you disabled scheduled \
-             backups, delete the ConfigMap kube-system/balsa-backups.)"
-        }
-        false => "",
-    };
-    let untidied = match backup.untidied.as_str() {
-        "" => String::new(),
-        why => format!("; old backups were not deleted ({why})"),
-    };
-    format!("{last}{overdue}{untidied}")
-}
-
-/// Who keeps the feature level from rising to what others know, after the level itself.
-fn waiting(status: &pb::StatusResponse) -> String {
-    let in_force = status.feature_level;
-    let levels = || status.members.iter().map(|member| member.feature_level);
-    let Some(next) = levels().filter(|level| *level > in_force).min() else { return String::new() };
-    let behind = status.members.iter().filter(|member| member.feature_level <= in_force);
-    let behind: Vec<&str> = behind.map(|member| member.name.as_str()).collect();
-    match behind.is_empty() {
-        true => format!("; about to rise to {next}"),
-        false => format!("; rises to {next} after upgrading {}", behind.join(", ")),
-    }
-}
-
-/// `answering`: the ids of who answers, where that was asked.
-pub(crate) fn print_members(status: &pb::StatusResponse, answering: Option<&BTreeSet<u64>>) {
-    println!("{:<12} {:<8} {:<10}{:>6}  {:<22} {:<14} CAUGHT-UP", "NAME", "ROLE", "REACHABLE", "LAG", "API", "ID");
-    let word = |is: Option<bool>| is.map_or("-", |is| if is { "yes" } else { "no" });
-    for member in &status.members {
-        let role = match (member.leader, member.voter) {
-            (true, _) => "leader",
-            (false, true) => "voter",
-            (false, false) => "learner",
-        };
-        let lag = member.lag.map_or("-".to_string(), |lag| lag.to_string());
-        let reachable = word(answering.map(|ids| ids.contains(&member.id)).or(member.reachable));
-        let (name, api, id, caught_up) = (&member.name, &member.api_addr, member.id, word(member.caught_up));
-        println!("{name:<12} {role:<8} {reachable:<10}{lag:>6}  {api:<22} {id:<14x} {caught_up}");
-    }
-}
-
-/// Two masters, m1 and m2, which leads; and how to reach them, but for the server.
-#[cfg(test)]
-pub(crate) fn two_masters() -> (pb::StatusResponse, client::Access) {
-    let member = |name: &str, leader| pb::Member {
-        name: name.into(),
-        api_addr: format!("{name}:6443"),
-        leader,
-        voter: true,
-        ..Default::default()
-    };
-    let status = pb::StatusResponse { members: vec![member("m1", false), member("m2", true)], ..Default::default() };
-    (status, client::Access { ca: String::new(), identity: None, servers: Vec::new(), namespace: None })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_that_nobody_takes_any_more_is_told() {
-        let hour = 3_600_000;
-        let backup = |last_at_ms, failure: &str| pb::BackupStatus {
-            by: "m1".into(),
-            last_at_ms,
-            last_file: "/b/f".into(),
-            failure: failure.into(),
-            interval_ms: 6 * hour,
-            untidied: String::new(),
-        };
-        let line = |backup: pb::BackupStatus| backup_line(&backup, Timestamp(100 * hour));
-        assert_eq!(line(backup(89 * hour, "")), "last scheduled backup /b/f by m1, 11h old");
-        assert!(line(backup(87 * hour, "")).contains("13h old: OVERDUE; check that the leader's configuration"));
-        assert!(
-            line(backup(99 * hour, "full"))
-                .starts_with("the last scheduled backup FAILED on m1 (full); last successful")
-        );
-        assert!(line(backup(0, "full")).ends_with("none yet"));
-        let untidied = pb::BackupStatus { untidied: "read-only".into(), ..backup(99 * hour, "") };
-        assert_eq!(
-            line(untidied),
-            "last scheduled backup /b/f by m1, 60m old; old backups were not deleted (read-only)"
-        );
     }
 }

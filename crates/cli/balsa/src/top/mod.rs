@@ -1,5 +1,6 @@
 //! `balsa top`: the usage of containers, and the requests that it suggests.
 
+mod history;
 mod namespaces;
 
 use crate::user::{Scope, print_table};
@@ -18,6 +19,12 @@ enum Subject {
     /// namespace comes first.
     #[command(visible_alias = "ns", after_help = "Examples:\n  balsa top namespaces\n  balsa top namespaces -o json")]
     Namespaces(namespaces::Args),
+    /// Show the CPU, memory and disk usage of nodes.
+    #[command(after_help = "Examples:\n  balsa top nodes\n  balsa top nodes worker-1 --since 7d")]
+    Nodes(history::Args),
+    /// Show how much of each claim is used.
+    #[command(after_help = "Examples:\n  balsa top volumes -A\n  balsa top volumes data -n shop --since 7d")]
+    Volumes(history::Args),
 }
 
 #[derive(clap::Args)]
@@ -36,6 +43,9 @@ pub(crate) struct Args {
     /// Also show the requests that each container's usage over the last day suggests.
     #[arg(long)]
     recommend: bool,
+    /// Show the usage of each workload over this time, such as 1h or 7d. It includes the pods that were replaced.
+    #[arg(long, value_parser = cli_support::text::duration, conflicts_with_all = ["selector", "recommend"])]
+    since: Option<std::time::Duration>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -62,9 +72,20 @@ fn document(one: &ContainerUsage) -> Value {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    if let Some(Subject::Namespaces(args)) = &args.subject {
-        return namespaces::run(args);
+    match (&args.subject, args.since) {
+        (Some(Subject::Namespaces(args)), _) => namespaces::run(args),
+        (Some(Subject::Nodes(args)), _) => history::run(history::Subject::Nodes, args),
+        (Some(Subject::Volumes(args)), _) => history::run(history::Subject::Claims, args),
+        (None, Some(since)) => {
+            let Args { all_namespaces, output, .. } = *args;
+            let args = history::Args { name: None, scope: args.scope.clone(), all_namespaces, since, output };
+            history::run(history::Subject::Workloads, &args)
+        }
+        (None, None) => containers(args),
     }
+}
+
+fn containers(args: &Args) -> Result<()> {
     let access = args.scope.at.access()?;
     let namespace = if args.all_namespaces { "" } else { args.scope.namespace(&access) };
     let request = UsageRequest { namespace: namespace.into(), label_selector: args.selector.clone() };
