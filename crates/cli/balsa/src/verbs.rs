@@ -150,6 +150,8 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  balsa ui\n  balsa ui --port 8001 --no-browser\n  balsa ui '#/pods/shop/web-1'"
     )]
     Ui {
+        /// A link from another `balsa ui`, or its part from `#` on. That page is opened.
+        link: Option<String>,
         #[command(flatten)]
         at: Where,
         /// Port on 127.0.0.1. Defaults to a free port.
@@ -203,7 +205,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Explain(args) => crate::placement::explain(&args),
         Verb::Plan(args) => crate::placement::plan(&args),
         Verb::Logs(args) => crate::logs::run(args),
-        Verb::Ui { at, port, no_browser } => dashboard::run(at.access()?, port, !no_browser),
+        Verb::Ui { link, at, port, no_browser } => dashboard::run(&at, port, !no_browser, link.as_deref()),
         Verb::Exec { scope, pod, container, stdin, command } => {
             user::exec(&scope, &crate::pod_choice::resolve(&scope, "exec", &pod)?, &container, stdin, &command)
         }

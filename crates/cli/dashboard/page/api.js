@@ -3,13 +3,17 @@
 
 /** @typedef {Record<string, any>} Item A Kubernetes object. */
 
-const offered = /^#token=(\w+)$/.exec(location.hash);
-if (offered) {
-  sessionStorage.setItem("token", offered[1]);
-  history.replaceState(null, "", "#/");
+const offered = new URLSearchParams(location.hash.slice(1));
+if (location.hash.startsWith("#token=")) {
+  // The storage belongs to this port, so a link works in any tab while this `balsa ui` runs.
+  localStorage.setItem("token", offered.get("token") ?? "");
+  history.replaceState(null, "", `#/${offered.get("page") ?? ""}`);
 }
 
-/** @typedef {{tone: "good" | "warn" | "bad" | "muted", status: string, reason: string, container: string, restarts: number}} Summary */
+export const FORBIDDEN = 403;
+const REQUEST_MS = 15_000;
+
+/** @typedef {{tone: "good" | "warn" | "bad" | "muted", status: string, reason: string, container: string, restarts: number, time: number | null}} Summary */
 /** @typedef {{summary: Summary, object: Item}} Row */
 /** @typedef {{total: number, good: number, rows: Row[]}} Rows */
 
@@ -35,13 +39,14 @@ export function resourceOf({ apiVersion = "v1", kind = "" }) {
   return !version || VERSIONS.get(plural) === apiVersion ? plural : `${plural}.${version}.${group}`;
 }
 
-export const token = () => sessionStorage.getItem("token") ?? "";
+export const token = () => localStorage.getItem("token") ?? "";
 
+const RESTARTED_AT = "kubectl.kubernetes.io/restartedAt";
 const REVISION = "deployment.kubernetes.io/revision";
 
 /** @param {string} path @param {RequestInit} [options] @param {Record<string, string>} [headers] */
 export async function text(path, options, headers) {
-  const response = await fetch(path, { ...options, headers: { ...headers, "x-balsa-token": token() } });
+  const response = await fetch(path, { signal: AbortSignal.timeout(REQUEST_MS), ...options, headers: { ...headers, "x-balsa-token": token() } });
   const body = await response.text();
   if (response.ok) return body;
   throw new Error(body.startsWith("{") ? JSON.parse(body).message : body || response.statusText, { cause: response.status });
@@ -49,6 +54,28 @@ export async function text(path, options, headers) {
 
 /** @param {string} path @returns {Promise<Item>} */
 export const json = async (path) => JSON.parse(await text(path));
+
+/** @type {Map<string, {result: Promise<Item>, until: number}>} */
+const recent = new Map();
+
+/** For what is costly to read on every refresh. A failure is not kept. @param {string} key @param {number} ms @param {() => Promise<Item>} read */
+export function cached(key, ms, read) {
+  for (const [other, { until }] of recent) if (until < Date.now()) recent.delete(other);
+  const entry = recent.get(key) ?? { result: read(), until: Date.now() + ms };
+  recent.set(key, entry);
+  entry.result.catch(() => recent.delete(key));
+  return entry.result;
+}
+export const forget = () => recent.clear();
+
+/** Runs `balsa app`; `projects.rs` lists the commands. A change can take minutes. @param {string} namespace @param {string} project @param {string | object} command */
+export function app(namespace, project, command) {
+  const options = { method: "POST", body: JSON.stringify({ namespace, project, command }) };
+  return text("/app/", typeof command === "string" ? options : { ...options, signal: null });
+}
+
+/** The project that an object belongs to, if `balsa deploy` has written it. @param {Item} item @returns {string | undefined} */
+export const projectOf = ({ metadata }) => metadata.labels?.["deploy.balsa.dev/project"];
 
 /** @param {string} namespace */
 const scope = (namespace) => (namespace ? `/namespaces/${encodeURIComponent(namespace)}` : "");
@@ -84,7 +111,11 @@ function patch(resource, { metadata }, body, type = "merge-patch", subresource =
 }
 
 /** @param {string} resource @param {Item} item @param {number} replicas */
-export const scale = (resource, item, replicas) => patch(resource, item, { spec: { replicas } }, "merge-patch", "/scale");
+export function scale(resource, item, replicas) {
+  const project = projectOf(item);
+  if (project) return app(item.metadata.namespace, project, { scale: { service: item.metadata.name, replicas } });
+  return patch(resource, item, { spec: { replicas } }, "merge-patch", "/scale");
+}
 
 /** The UID protects a replacement with the same name. @param {Item} pod */
 export function deletePod({ metadata }) {
@@ -102,8 +133,10 @@ function requireUnpaused(item) {
 
 /** @param {string} resource @param {Item} item */
 export async function restart(resource, item) {
+  const project = projectOf(item);
+  if (project) return app(item.metadata.namespace, project, { restart: { service: item.metadata.name } });
   requireUnpaused(item);
-  const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
+  const annotations = { [RESTARTED_AT]: new Date().toISOString() };
   return patch(resource, item, { spec: { template: { metadata: { annotations } } } });
 }
 
@@ -116,12 +149,24 @@ export async function revisions(resource, item) {
   return all.sort((a, b) => revisionOf(b) - revisionOf(a));
 }
 
-/** Returns to the previous revision, as `kubectl rollout undo` does. @param {string} resource @param {Item} item */
-export async function rollBack(resource, item) {
+/** @param {Item} revision @returns {Item} */
+export const templateOf = (revision) => (revision.data ?? revision).spec?.template ?? {};
+
+/** A revision's template, without what a restart changes. @param {Item} revision */
+function essence(revision) {
+  const { metadata, spec } = templateOf(revision);
+  const kept = (/** @type {Item | undefined} */ map) => Object.entries(map ?? {}).filter(([key]) => ![RESTARTED_AT, "pod-template-hash"].includes(key));
+  return JSON.stringify([kept(metadata?.labels), kept(metadata?.annotations), spec]);
+}
+
+/** The newest revision that differs from the current one by more than a restart. @param {Item[]} all The newest first. */
+export const previousOf = (all) => all.find((one) => essence(one) !== essence(all[0]));
+
+/** As `kubectl rollout undo --to-revision` does. @param {string} resource @param {Item} item @param {Item} revision */
+export async function rollBack(resource, item, revision) {
   requireUnpaused(item);
-  const previous = (await revisions(resource, item))[1];
-  if (!previous) throw new Error("there is no earlier revision");
-  if (previous.data) return patch(resource, item, previous.data, "strategic-merge-patch");
-  delete previous.spec.template.metadata.labels["pod-template-hash"];
-  return patch(resource, item, [{ op: "replace", path: "/spec/template", value: previous.spec.template }], "json-patch");
+  if (revision.data) return patch(resource, item, revision.data, "strategic-merge-patch");
+  const value = structuredClone(revision.spec.template);
+  delete value.metadata.labels["pod-template-hash"];
+  return patch(resource, item, [{ op: "replace", path: "/spec/template", value }], "json-patch");
 }

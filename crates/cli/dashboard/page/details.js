@@ -1,28 +1,22 @@
 // @ts-check
 // The page of one object.
 
-import { colored } from "./ansi.js";
-import { json, revisionOf, revisions, text, url } from "./api.js";
-import { kindOf, objectLink, ownLink, referenceLink } from "./kinds.js";
+import { json, revisionOf, revisions, url } from "./api.js";
+import { usageHistory } from "./history.js";
+import { imagesOf, kindOf, objectLink, ownLink, referenceLink, rollBackTo } from "./kinds.js";
 import { cells, listing } from "./listing.js";
+import { log } from "./log.js";
+import { problemTable, problemsOf } from "./problems.js";
 import { openShell } from "./shell.js";
-import { actions, age, element, facts, lines, muted, option, parameters, section, state, table } from "./view.js";
+import { age, button, buttons, describe, element, facts, lines, muted, option, parameters, section, state, table } from "./view.js";
 
 /** @typedef {import("./api.js").Item} Item */
 /** @typedef {(resource: string, item: Item, summary: import("./api.js").Summary) => Promise<Element[]>} Parts */
 
-const LOG_LINES = 500;
-const LOG_BYTES = 2 ** 20;
+const MEASURED = ["deployments", "statefulsets", "daemonsets", "cronjobs", "persistentvolumeclaims", "nodes"];
 /** The Secret whose values the user has asked for. It is not in the address, so that a link cannot reveal them. */
 let revealed = "";
 addEventListener("hashchange", () => (revealed = ""));
-
-/** A button that acts without a confirmation. @param {string} label @param {() => void} run */
-function button(label, run) {
-  const made = element("button", {}, label);
-  actions.set(made, { question: "", run: async () => run() });
-  return made;
-}
 
 /** @param {Item | undefined} terminated */
 const exit = (terminated) => (terminated ? `Code ${terminated.exitCode} (${terminated.reason ?? "Error"}), ${age(terminated.finishedAt)} ago` : "");
@@ -32,21 +26,6 @@ function containerState(status) {
   const { running, waiting, terminated } = status?.state ?? {};
   if (running) return state(status?.ready ? "good" : "warn", status?.ready ? "Running" : "Not ready");
   return terminated ? state(terminated.exitCode ? "bad" : "muted", "Terminated") : state("warn", waiting?.reason ?? "Waiting");
-}
-
-/** @param {Item} pod @param {string[]} containers @param {string} faulty */
-async function log({ metadata }, containers, faulty) {
-  const [container, isPrevious] = [parameters().get("container") ?? (faulty || containers[0]), parameters().get("previous") === "true"];
-  const query = new URLSearchParams({ container, previous: String(isPrevious), tailLines: String(LOG_LINES), limitBytes: String(LOG_BYTES) });
-  const show = (/** @type {string} */ output) => {
-    const pre = element("pre", {});
-    colored(output).forEach((part) => pre.append(part));
-    return output ? element("div", { class: "log" }, pre) : muted("The log is empty.");
-  };
-  const content = await text(`${url("pods", metadata.namespace, metadata.name)}/log?${query}`).then(show, (error) => muted(error.message));
-  const choices = element("div", { class: "choices" }, muted("Container"), ...containers.map((one) => option(one, { container: one }, one === container)),
-    muted("Run"), option("Current log", { previous: "false" }, !isPrevious), option("Previous log", { previous: "true" }, isPrevious));
-  return section(`Log (last ${LOG_LINES} lines)`, choices, content);
 }
 
 /** @type {Parts} */
@@ -71,7 +50,7 @@ async function pod(_, item, summary) {
 
 /** @param {Item} pod */
 function volumeLinks({ metadata, spec }) {
-  const links = (spec?.containers ? (spec.volumes ?? []) : []).map((/** @type {Item} */ volume) =>
+  const links = (spec.volumes ?? []).map((/** @type {Item} */ volume) =>
     objectLink("persistentvolumeclaims", metadata.namespace, volume.persistentVolumeClaim?.claimName) || objectLink("configmaps", metadata.namespace, volume.configMap?.name) || objectLink("secrets", metadata.namespace, volume.secret?.secretName)).filter(Boolean);
   return links.length ? lines(links) : "";
 }
@@ -85,10 +64,11 @@ async function workload(resource, item) {
   const shown = table(all, {
     Revision: revisionOf,
     Name: (one) => ownLink(one.data ? "controllerrevisions" : "replicasets", one),
-    Images: (one) => lines(((one.data ?? one).spec?.template?.spec?.containers ?? []).map((/** @type {Item} */ container) => container.image)),
+    Images: (one) => lines(imagesOf(one)),
     Replicas: (one) => one.spec?.replicas ?? "",
     Age: (one) => age(one.metadata.creationTimestamp),
-  });
+    "": (one) => buttons({ "Roll back": one !== all[0] && rollBackTo(resource, item, one) }),
+  }, { key: (one) => one.metadata.uid });
   return [...(await owned("pods", [item, ...all])), section("Revisions", shown)];
 }
 
@@ -130,20 +110,22 @@ export async function details(resource, namespace, name) {
   const head = element("div", { class: "title" }, element("h1", {}, muted(`${object.kind} `), namespace ? `${namespace}/${name}` : name),
     element("div", { class: "choices" }, option("Overview", { view: "" }, !isYaml), option("YAML", { view: "yaml" }, isYaml)));
   if (isYaml) return [head, element("section", {}, element("pre", {}, yaml))];
-  const [{ "": buttons, ...own }, parts, events] = await Promise.all([
+  const [{ "": offered, ...own }, parts, plots, events] = await Promise.all([
     cells(kindOf(resource).columns, { object, summary }),
-    PARTS.get(resource)?.(resource, object, summary) ?? [],
+    PARTS.get(resource)?.(resource, object, summary).catch((error) => [section("Details", state("warn", `Could not be read: ${describe(error)}`))]) ?? [],
+    MEASURED.includes(resource) ? usageHistory(object) : "",
     listing("events", { namespace, parents: object.metadata.uid }, true),
   ]);
   /** @type {Item[][]} */
-  const [owners, conditions] = [object.metadata.ownerReferences ?? [], Array.isArray(object.status?.conditions) ? object.status.conditions : []];
+  const [owners, conditions] = [object.metadata.ownerReferences ?? [], Array.isArray(object.status?.conditions) ? object.status.conditions.filter(Boolean) : []];
   const general = facts({
     ...own,
-    IP: object.status?.podIPs?.map((/** @type {Item} */ one) => one.ip).join(", ") ?? object.status?.podIP,
-    Volumes: volumeLinks(object),
+    IP: resource === "pods" ? object.status?.podIPs?.map((/** @type {Item} */ one) => one.ip).join(", ") : "",
+    Volumes: resource === "pods" ? volumeLinks(object) : "",
     Owner: owners.length ? lines(owners.map((/** @type {Item} */ owner) => referenceLink(owner, namespace))) : "",
     Age: age(object.metadata.creationTimestamp),
   });
   const conditionTable = table(/** @type {Item[]} */ (conditions), { Type: (one) => one.type, Status: (one) => one.status, Message: (one) => one.message ?? one.reason ?? "" });
-  return [head, element("section", {}, general, buttons ?? ""), ...parts, ...events, ...(conditions.length ? [section("Conditions", conditionTable)] : [])];
+  const problems = problemsOf(object);
+  return [head, element("section", {}, general, offered ?? ""), problems.length ? section("Problems", problemTable(problems)) : "", ...parts, plots, ...events, ...(conditions.length ? [section("Conditions", conditionTable)] : [])];
 }

@@ -1,19 +1,25 @@
 // @ts-check
 // A sortable, paged table of one kind.
 
-import { rows } from "./api.js";
+import { FORBIDDEN, rows } from "./api.js";
 import { kindOf, ownLink } from "./kinds.js";
-import { age, element, muted, option, parameters, section, state, table } from "./view.js";
+import { age, describe, element, muted, option, parameters, section, state, table } from "./view.js";
 
 /** @typedef {import("./kinds.js").Columns} Columns */
 
 const PAGE = 50;
-const FORBIDDEN = 403;
 const SORTABLE = ["Name", "Status", "Age", "Node", "Restarts"];
 
-/** The cells of one row, by column. @param {Columns} columns @param {import("./api.js").Row} row */
+/** The cells of one row, by column. One that fails says so, and leaves the others. @param {Columns} columns @param {import("./api.js").Row} row */
 export async function cells(columns, row) {
-  const cell = async (/** @type {[string, Columns[string]]} */ [name, show]) => /** @type {const} */ ([name, await show(row.object, row)]);
+  /** @param {[string, Columns[string]]} column */
+  async function cell([name, show]) {
+    try {
+      return /** @type {const} */ ([name, await show(row.object, row)]);
+    } catch (error) {
+      return /** @type {const} */ ([name, element("span", { class: "warn", title: describe(error) }, "Unknown")]);
+    }
+  }
   return Object.fromEntries(await Promise.all(Object.entries(columns).map(cell)));
 }
 
@@ -27,9 +33,13 @@ export async function listing(resource, filter, isOptional = false) {
   try {
     page = await rows(resource, { ...filter, sort, reverse: String(isReversed), offset: String(offset), limit: String(PAGE) });
   } catch (error) {
-    if (!isOptional || !(error instanceof Error)) throw error;
+    if (error instanceof Error && error.cause === FORBIDDEN) {
+      const where = filter.namespace ? `in the namespace ${filter.namespace}` : "in the whole cluster. Enter a namespace above";
+      return isOptional ? [] : [section(title, muted(`Your credentials may not list these ${where}.`))];
+    }
+    if (!isOptional) throw error;
     // Without this notice, a failed read would look like an empty list.
-    return error.cause === FORBIDDEN ? [] : [section(title, state("warn", `Could not be read: ${error.message}`))];
+    return [section(title, state("warn", `Could not be read: ${describe(error)}`))];
   }
   if (offset > 0 && offset >= page.total) {
     // A search or a deletion has shortened the list.
@@ -41,10 +51,10 @@ export async function listing(resource, filter, isOptional = false) {
   const { "": actions, ...others } = own;
   /** @type {Columns} */
   const columns = resource === "events" ? own : { Name: (item) => ownLink(resource, item), ...others, Age: (item) => age(item.metadata.creationTimestamp), ...(actions && { "": actions }) };
-  const shown = await Promise.all(page.rows.map((row) => cells(columns, row)));
+  const shown = await Promise.all(page.rows.map(async (row) => ({ key: row.object.metadata.uid, cells: await cells(columns, row) })));
   /** @param {string} name */
   function heading(name) {
-    if (!SORTABLE.includes(name)) return name;
+    if (!SORTABLE.includes(name) || (name === "Node" && resource !== "pods")) return name;
     const mark = name !== sort ? "" : isReversed ? " \u25b4" : " \u25be";
     return option(name + mark, { [sortKey]: name, [reverseKey]: String(name === sort && !isReversed), [offsetKey]: "0" });
   }
@@ -52,6 +62,6 @@ export async function listing(resource, filter, isOptional = false) {
     offset > 0 ? option("Previous", { [offsetKey]: String(Math.max(0, offset - PAGE)) }) : "",
     muted(`${Math.min(offset + 1, page.total)} to ${Math.min(offset + PAGE, page.total)} of ${page.total}`),
     offset + PAGE < page.total ? option("Next", { [offsetKey]: String(offset + PAGE) }) : "");
-  const readers = Object.fromEntries(Object.keys(columns).map((name) => [name, (/** @type {(typeof shown)[number]} */ row) => row[name]]));
-  return [section(title, table(shown, readers, heading), page.total > PAGE || offset > 0 ? pager : "")];
+  const readers = Object.fromEntries(Object.keys(columns).map((name) => [name, (/** @type {(typeof shown)[number]} */ row) => row.cells[name]]));
+  return [section(title, table(shown, readers, { heading, key: (row) => row.key }), page.total > PAGE || offset > 0 ? pager : "")];
 }

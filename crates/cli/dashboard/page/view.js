@@ -2,9 +2,10 @@
 // Building blocks of the pages. Strings only ever become text nodes and attribute values, never markup.
 
 /** @typedef {Node | string | number} Content */
-/** @typedef {{question: string, number?: number, run: (number: number) => Promise<unknown>}} Action */
+/** @typedef {{question: string, number?: number, isSlow?: boolean, run: (number: number) => Promise<unknown>}} Action */
 
 const ROWS_MAX = 500;
+const MEASUREMENT_AGE_MAX_MS = 60_000;
 const CHART_MS = 15 * 60_000;
 /** @type {WeakMap<Node, Action>} */
 export const actions = new WeakMap();
@@ -18,14 +19,23 @@ export function element(tag, attributes, ...children) {
   return made;
 }
 
-/** Changes `old` to equal `fresh` in place, which keeps the focus, the selection and scrolling. @param {Node} old @param {Node} fresh */
+/** @param {Node} node */
+const identity = (node) => (node instanceof Element ? node.getAttribute("data-key") : null);
+
+/** Changes `old` to equal `fresh` in place, which keeps the focus, the selection and scrolling. An element with a `data-key` never becomes one with another. @param {Node} old @param {Node} fresh */
 export function update(old, fresh) {
-  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-  before.slice(after.length).forEach((extra) => extra.remove());
+  const after = [...fresh.childNodes];
+  const wantedKeys = new Set(after.map(identity));
+  [...old.childNodes].filter((one) => identity(one) !== null && !wantedKeys.has(identity(one))).forEach((gone) => gone.remove());
+  const keyed = new Map([...old.childNodes].map((one) => [identity(one), one]));
   after.forEach((wanted, at) => {
-    const present = before[at];
-    if (!present) old.appendChild(wanted);
-    else if (present.nodeName !== wanted.nodeName) present.replaceWith(wanted);
+    const there = old.childNodes[at];
+    const key = identity(wanted);
+    const present = key !== null ? keyed.get(key) : there && identity(there) === null ? there : undefined;
+    keyed.delete(key);
+    if (!present || present !== there) old.insertBefore(present ?? wanted, there ?? null);
+    if (!present) return;
+    if (present.nodeName !== wanted.nodeName) present.replaceWith(wanted);
     else if (present instanceof Element && wanted instanceof Element) {
       present.getAttributeNames().filter((name) => !wanted.hasAttribute(name)).forEach((name) => present.removeAttribute(name));
       for (const { name, value } of wanted.attributes) if (present.getAttribute(name) !== value) present.setAttribute(name, value);
@@ -34,13 +44,30 @@ export function update(old, fresh) {
       update(present, wanted);
     } else if (present.nodeValue !== wanted.nodeValue) present.nodeValue = wanted.nodeValue;
   });
+  [...old.childNodes].slice(after.length).forEach((extra) => extra.remove());
 }
 
-/** @param {string} label @param {string[]} path */
-export const link = (label, ...path) => element("a", { href: `#/${path.map(encodeURIComponent).join("/")}` }, label);
+/** A link keeps the chosen namespace. @param {string} label @param {string[]} path */
+export function link(label, ...path) {
+  const namespace = parameters().get("namespace");
+  return element("a", { href: `#/${path.map(encodeURIComponent).join("/")}${namespace ? `?${new URLSearchParams({ namespace })}` : ""}` }, label);
+}
+
+/** @param {unknown} error */
+export function describe(error) {
+  if (error instanceof DOMException && error.name === "TimeoutError") return "the cluster did not respond in time";
+  return error instanceof Error ? error.message : String(error);
+}
+
+/** A button that acts without a confirmation. @param {string} label @param {() => unknown} run */
+export function button(label, run) {
+  const made = element("button", {}, label);
+  actions.set(made, { question: "", run: async () => run() });
+  return made;
+}
 
 /** @param {string} title @param {Content[]} content */
-export const section = (title, ...content) => element("section", {}, element("h2", {}, title), ...content);
+export const section = (title, ...content) => element("section", { "data-key": title.replace(/ \(.*/, "") }, element("h2", {}, title), ...content);
 
 /** @param {Content} content */
 export const muted = (content) => element("span", { class: "muted" }, content);
@@ -53,11 +80,11 @@ export function tiles(values) {
   return element("div", { class: "tiles" }, ...Object.entries(values).map(([name, value]) => element("section", {}, muted(name), element("b", {}, value))));
 }
 
-/** @template T @param {T[]} items @param {Record<string, (item: T) => Content>} columns @param {(name: string) => Content} [heading] */
-export function table(items, columns, heading = (name) => name) {
+/** @template T @param {T[]} items @param {Record<string, (item: T) => Content>} columns @param {{heading?: (name: string) => Content, key?: (item: T) => string}} options */
+export function table(items, columns, { heading = (name) => name, key } = {}) {
   if (items.length === 0) return muted("None");
   const head = element("tr", {}, ...Object.keys(columns).map((name) => element("th", { scope: "col" }, heading(name))));
-  const rows = items.slice(0, ROWS_MAX).map((item) => element("tr", {}, ...Object.values(columns).map((cell) => element("td", {}, cell(item)))));
+  const rows = items.slice(0, ROWS_MAX).map((item) => element("tr", key ? { "data-key": key(item) } : {}, ...Object.values(columns).map((cell) => element("td", {}, cell(item)))));
   const more = items.length > ROWS_MAX ? muted(`Showing the first ${ROWS_MAX} of ${items.length}.`) : "";
   return element("div", {}, element("table", {}, element("thead", {}, head), element("tbody", {}, ...rows)), more);
 }
@@ -72,6 +99,12 @@ export const lines = (items) => element("div", {}, ...items.map((item) => elemen
 
 /** The parameters after `?` in the page's address. */
 export const parameters = () => new URLSearchParams(location.hash.split("?")[1]);
+
+/** Changes parameters without a new entry in the browser's history. An empty value removes one. @param {Record<string, string>} changes */
+export function setParameters(changes) {
+  const changed = new URLSearchParams(Object.entries({ ...Object.fromEntries(parameters()), ...changes }).filter(([, value]) => value));
+  history.replaceState(null, "", `${location.hash.split("?")[0] || "#/"}?${changed}`.replace(/\?$/, ""));
+}
 
 /** A link to the current page with changed parameters. @param {string} label @param {Record<string, string>} changes */
 export function option(label, changes, isCurrent = false) {
@@ -105,8 +138,10 @@ export function progress(done, total) {
 
 /** One column of (time, value, value) points, with the latest value. The top is the capacity, if there is one. @param {number[][] | undefined} points @param {number} column @param {string} unit */
 export function chart(points, column, unit, capacity = 0) {
+  points = points?.filter((point) => point[column] !== null);
   const last = points?.at(-1);
   if (!points || !last) return muted("No data");
+  if (Date.now() - last[0] > MEASUREMENT_AGE_MAX_MS) return muted(`No data for ${age(last[0])}`);
   const [span, top] = [Math.min(CHART_MS, last[0] - points[0][0]) || 1, Math.max(1, capacity, ...points.map((point) => point[column]))];
   const line = points.map((point) => `${(100 - (100 * (last[0] - point[0])) / span).toFixed(1)},${(98 - (94 * point[column]) / top).toFixed(1)}`);
   const label = `Last ${Math.ceil(span / 60_000)} min, from 0 to ${Number(top.toFixed(1))}${unit}`;

@@ -4,7 +4,8 @@
 //! the fragment of its URL and sends in a header that no other origin may set.
 
 mod mirror;
-mod related;
+mod projects;
+mod reports;
 mod rows;
 mod shell;
 mod summary;
@@ -13,22 +14,22 @@ use anyhow::{Context, Result};
 use axum::body::Body;
 use axum::extract::{FromRequest, Request, State, WebSocketUpgrade};
 use axum::response::{IntoResponse, Response};
+use cli_support::connection::Where;
 use cli_support::rest::{self, Rest};
-use client::Access;
 use http::{HeaderMap, Method, StatusCode, header};
 use mirror::{Kind, Mirrors};
 use objects::json;
 use objects::views::{Event, Object};
-use protos::cluster::StatusRequest;
-use protos::cluster::cluster_client::ClusterClient;
+use reports::Scope;
 use sha2::{Digest, Sha256};
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// (path, content type, content).
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("../page/style.css")),
     ("/main.js", SCRIPT, include_str!("../page/main.js")),
@@ -38,6 +39,10 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/details.js", SCRIPT, include_str!("../page/details.js")),
     ("/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
     ("/listing.js", SCRIPT, include_str!("../page/listing.js")),
+    ("/history.js", SCRIPT, include_str!("../page/history.js")),
+    ("/log.js", SCRIPT, include_str!("../page/log.js")),
+    ("/problems.js", SCRIPT, include_str!("../page/problems.js")),
+    ("/projects.js", SCRIPT, include_str!("../page/projects.js")),
     ("/network.js", SCRIPT, include_str!("../page/network.js")),
     ("/shell.js", SCRIPT, include_str!("../page/shell.js")),
     ("/pages.js", SCRIPT, include_str!("../page/pages.js")),
@@ -49,7 +54,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const PATCH_BYTES_MAX: usize = 3 << 20;
 
 struct Dashboard {
-    access: Access,
+    kubeconfig: PathBuf,
     rest: Rest,
     mirrors: Mirrors,
     token: String,
@@ -67,30 +72,26 @@ fn is_local(headers: &HeaderMap) -> bool {
         && headers.get(header::ORIGIN).is_none_or(is_own)
 }
 
+fn document(result: Result<impl IntoResponse>) -> Response {
+    match result {
+        Ok(body) => (PLAIN, body).into_response(),
+        Err(error) => {
+            let status = error.downcast_ref().and_then(client::Error::status);
+            let is_forbidden = status.is_some_and(|status| status.code() == tonic::Code::PermissionDenied);
+            failure(if is_forbidden { StatusCode::FORBIDDEN } else { StatusCode::BAD_GATEWAY }, &format!("{error:#}"))
+        }
+    }
+}
+
+async fn blocking<T: IntoResponse + Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Response {
+    document(tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into())))
+}
+
 impl Dashboard {
-    /// Asks every server, and prefers the leader's own view, which has the lag of each member.
-    async fn status(&self) -> Response {
-        let ask = |server: &client::Server| {
-            let client = cli_support::connection::cluster(&self.access.at(&server.address));
-            tokio::time::timeout(TIMEOUT / 4, async move {
-                ClusterClient::new(client.connect().await.ok()?).status(StatusRequest {}).await.ok()
-            })
-        };
-        let responses = futures::future::join_all(self.access.servers.iter().map(ask)).await;
-        let statuses: Vec<_> =
-            responses.into_iter().flatten().flatten().map(|response| response.into_inner()).collect();
-        let Some(best) =
-            statuses.iter().max_by_key(|status| (status.epoch, status.term, status.leader == status.answered_by))
-        else {
-            return failure(
-                StatusCode::BAD_GATEWAY,
-                "no master returned its status; this needs the certificate role admin or reader",
-            );
-        };
-        let mut document = cli_support::connection::status_json(best);
-        document["responding"] = statuses.iter().map(|status| status.answered_by.as_str()).collect();
-        document["asked"] = self.access.servers.iter().map(|server| server.address.as_str()).collect();
-        ([(header::CONTENT_TYPE, "application/json")], document.to_string()).into_response()
+    async fn app(&self, request: Request<Body>) -> Response {
+        let body = axum::body::to_bytes(request.into_body(), PATCH_BYTES_MAX).await.unwrap_or_default();
+        let kubeconfig = self.kubeconfig.clone();
+        blocking(move || serde_json::from_slice::<projects::Request>(&body)?.run(&kubeconfig)).await
     }
 
     /// Every change that the page makes is an idempotent patch or a deletion by UID, so any request can be repeated
@@ -116,11 +117,7 @@ impl Dashboard {
         };
         let group = Object::of(&object).api_version().rsplit_once('/').map_or("", |(group, _)| group);
         let resource = path.rsplit('/').nth(1).unwrap_or("");
-        let related = self.mirrors.related(group, resource, Object::of(&object).namespace()).await;
-        let summary = match (related, rows::Row::of(group, resource, object.to_string().as_bytes())) {
-            (Some(related), Ok(row)) => related.summary(resource, &row),
-            _ => summary::of(group, resource, *Event::of(&object)),
-        };
+        let summary = summary::of(group, resource, *Event::of(&object));
         Object::edit(&mut object).metadata().managed_fields().remove();
         if (Object::of(&object).api_version(), Object::of(&object).kind()) == ("v1", "Secret") {
             rows::hide_values(&mut object);
@@ -145,7 +142,8 @@ impl Dashboard {
 
     /// `target` is `NAMESPACE/POD/CONTAINER`.
     async fn shell(&self, request: Request<Body>, target: &str) -> Response {
-        let (access, target) = (self.access.clone(), segments(target));
+        let access = self.rest.access();
+        let target = segments(target);
         match WebSocketUpgrade::from_request(request, &()).await {
             Ok(upgrade) => {
                 upgrade.protocols([self.token.clone()]).on_upgrade(|socket| shell::serve(access, target, socket))
@@ -169,11 +167,14 @@ impl Dashboard {
             return failure(StatusCode::UNAUTHORIZED, "open the address that `balsa ui` printed");
         }
         let (route, path) = target.split_at(target.match_indices('/').nth(1).map_or(target.len(), |(at, _)| at));
+        let access = self.rest.access();
+        let scope = Scope::parse(request.uri().query().unwrap_or_default());
         match (request.method(), route) {
-            (&Method::GET, "/status") => self.status().await,
-            (&Method::GET, "/defaults") => {
-                (PLAIN, json!({"namespace": self.access.namespace}).to_string()).into_response()
-            }
+            (&Method::GET, "/status") => document(reports::status(&access).await.map(|status| status.to_string())),
+            (&Method::GET, "/problems") => blocking(move || Ok(scope.problems(&access)?.to_string())).await,
+            (&Method::GET, "/history") => blocking(move || Ok(scope.history(&access)?.to_string())).await,
+            (&Method::POST, "/app") => self.app(request).await,
+            (&Method::GET, "/defaults") => (PLAIN, json!({"namespace": access.namespace}).to_string()).into_response(),
             (&Method::GET | &Method::PATCH, "/cluster") => self.forward(request, path).await,
             (&Method::DELETE, "/cluster") if is_pod(path) => self.forward(request, path).await,
             (&Method::GET, "/object") => self.object(path).await,
@@ -227,19 +228,27 @@ fn open_browser(url: &str) -> std::io::Result<std::path::PathBuf> {
     Ok(path)
 }
 
-pub fn run(access: Access, port: u16, opens_browser: bool) -> Result<()> {
+/// The page of a link, as a parameter. The link's port and token are those of another process.
+fn page_of(link: &str) -> String {
+    let page = link.split_once("#/").map_or("", |(_, page)| page);
+    format!("&{}", form_urlencoded::Serializer::new(String::new()).append_pair("page", page).finish())
+}
+
+pub fn run(at: &Where, port: u16, opens_browser: bool, link: Option<&str>) -> Result<()> {
+    let access = at.access()?;
+    let kubeconfig = std::path::absolute(at.path()?)?;
     let rest = Rest::of(&access, TIMEOUT)?;
     let token = format!("{:032x}", rand::random::<u128>());
     cli_support::multi_thread("ui", 2)?.block_on(async {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", port))
             .await
             .with_context(|| format!("cannot listen on port {port}; choose another with --port"))?;
-        let url = format!("http://{}/#token={token}", listener.local_addr()?);
+        let url = format!("http://{}/#token={token}{}", listener.local_addr()?, link.map(page_of).unwrap_or_default());
         cli_support::output::bytes(format!("Dashboard: {url}\nPress Ctrl-C to stop.\n").as_bytes());
         let redirect = opens_browser.then(|| open_browser(&url).ok()).flatten();
         let router = axum::Router::new().fallback(handle).with_state(Arc::new(Dashboard {
-            mirrors: Mirrors::new(access.clone()),
-            access,
+            mirrors: Mirrors::new(access),
+            kubeconfig,
             rest,
             token,
         }));

@@ -1,6 +1,5 @@
 //! Copies of the kinds that the page shows. Each follows a watch, so a refresh costs the masters nothing.
 
-use crate::related::{self, Related};
 use crate::rows::{Query, Row};
 use cli_support::connection::{cluster, objects_client};
 use client::Access;
@@ -16,6 +15,8 @@ const LIST_PAGE: u32 = 2_000;
 const RETRY: Duration = Duration::from_secs(1);
 /// A kind that the page has not shown for this long is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(600);
+
+type Events = tonic::Streaming<pb::WatchEvent>;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Kind {
@@ -82,14 +83,22 @@ impl Mirror {
         }
     }
 
-    /// Lists unless `revision` is known, and then follows the changes until the stream ends.
-    async fn follow(&self, client: &client::Client, revision: &mut Option<u64>) -> Result<(), Failure> {
+    /// Lists unless `revision` is known, and then starts a watch.
+    async fn open(&self, client: &client::Client, revision: &mut Option<u64>) -> Result<Events, Failure> {
         let after_revision = match *revision {
-            Some(known) => known,
+            Some(known) => {
+                // A master without a quorum would accept the watch. It fails a list, so the client moves to another.
+                let probe = pb::ListRequest { key: self.key(), limit: 1, ..Default::default() };
+                client.call(async |channel| objects_client(channel).list(probe.clone()).await).await?;
+                known
+            }
             None => *revision.insert(self.list(client).await?),
         };
         let request = pb::WatchRequest { key: self.key(), after_revision, ..Default::default() };
-        let mut events = client.call(async |channel| objects_client(channel).watch(request.clone()).await).await?;
+        Ok(client.call(async |channel| objects_client(channel).watch(request.clone()).await).await?)
+    }
+
+    async fn follow(&self, mut events: Events, revision: &mut Option<u64>) -> Result<(), Failure> {
         self.health.send_replace(Some(Ok(())));
         while let Some(event) = events.message().await? {
             let Some(object) = &event.object else { continue };
@@ -110,7 +119,9 @@ impl Mirror {
         let (client, mut revision) = (cluster(access), None);
         loop {
             let started = Instant::now();
-            let ended = self.follow(&client, &mut revision).await;
+            let opened = self.open(&client, &mut revision).await;
+            let was_following = opened.is_ok();
+            let ended = async { self.follow(opened?, &mut revision).await }.await;
             let Err(failure) = ended else {
                 tokio::time::sleep(RETRY.saturating_sub(started.elapsed())).await;
                 continue;
@@ -120,7 +131,7 @@ impl Mirror {
                 revision = None;
             }
             // A stream that ran for a while is reopened at once, so that a failover does not show as an error.
-            if !has_worked || started.elapsed() < RETRY {
+            if !has_worked || !was_following || started.elapsed() < RETRY {
                 self.health.send_replace(Some(Err(failure)));
                 tokio::time::sleep(RETRY).await;
             }
@@ -178,28 +189,10 @@ impl Mirrors {
         }
     }
 
-    /// `None` if the summaries of the resource depend on no other.
-    pub(crate) async fn related(&self, group: &str, resource: &str, namespace: &str) -> Option<Related> {
-        let mut found = None;
-        for &(group, resource) in related::needed_by(group, resource) {
-            let kind =
-                Kind { group: group.into(), version: "v1".into(), resource: resource.into(), namespace: String::new() };
-            let related = found.get_or_insert_with(Related::default);
-            if let Ok(mirror) = self.ready_in(kind, namespace).await {
-                related.add(resource, mirror.rows.lock().values());
-            }
-        }
-        found
-    }
-
     /// One page as JSON.
     pub(crate) async fn page(&self, kind: Kind, query: &Query) -> Result<String, Failure> {
-        let mirror = self.ready_in(kind.clone(), &query.namespace).await?;
-        let related = self.related(&kind.group, &kind.resource, &query.namespace).await;
-        let mut rows = mirror.rows.lock();
-        if let Some(related) = related {
-            rows.values_mut().for_each(|row| row.summary = related.summary(&kind.resource, row));
-        }
-        Ok(serde_json::to_string(&query.run(rows.values(), cli_support::now())).unwrap_or_default())
+        let mirror = self.ready_in(kind, &query.namespace).await?;
+        let rows = mirror.rows.lock();
+        Ok(serde_json::to_string(&query.run(rows.values())).unwrap_or_default())
     }
 }

@@ -3,11 +3,10 @@
 use crate::summary::{self, Summary, Tone};
 use objects::selector::{Labels, Selector};
 use objects::views::{ConfigMap, CustomResourceDefinitionVersion, Event, Object, ObjectReference, Pod};
-use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
+use objects::{Value, ValueExt};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 const PAGE_MAX: usize = 500;
 
@@ -27,14 +26,8 @@ pub(crate) struct Row {
     #[serde(skip)]
     searched: String,
     #[serde(skip)]
-    pub(crate) labels: Arc<Labels>,
-    /// A Secret or an IngressClass, complete, for reading Ingresses as the proxy does.
-    #[serde(skip)]
-    pub(crate) record: Option<Arc<Record>>,
-    /// The summary without what `related` adds.
-    #[serde(skip)]
-    pub(crate) own: Summary,
-    pub(crate) summary: Summary,
+    labels: Labels,
+    summary: Summary,
     object: Box<RawValue>,
 }
 
@@ -47,10 +40,6 @@ pub(crate) fn hide_values(secret: &mut Value) {
 }
 
 impl Row {
-    pub(crate) fn value(&self) -> Value {
-        serde_json::from_str(self.object.get()).unwrap_or_default()
-    }
-
     pub(crate) fn of(group: &str, resource: &str, json: &[u8]) -> serde_json::Result<Row> {
         let mut object: Value = serde_json::from_slice(json)?;
         let summary = summary::of(group, resource, *Event::of(&object));
@@ -77,25 +66,13 @@ impl Row {
         let time = ["lastTimestamp", "eventTime", "metadata.creationTimestamp"]
             .iter()
             .find_map(|path| object.at(path).as_str());
-        let kind = match (group, resource) {
-            ("", "secrets") => Some(registry::SECRET),
-            ("networking.k8s.io", "ingressclasses") => Some(registry::INGRESS_CLASS),
-            _ => None,
-        };
-        let record = kind.and_then(|kind| {
-            Record::restore(Key::new(kind, &namespace, &name), Revision(0), json.to_vec().into()).ok()
-        });
+        let labels = Object::of(&object).metadata().labels();
+        let pairs = String::from_iter(labels.iter().map(|(key, value)| format!(" {key}={value}")));
+        let address = Pod::of(&object).status().pod_ip();
         Ok(Row {
-            labels: Object::of(&object).metadata().labels().decode::<Labels>().unwrap_or_default().into(),
-            record: record.map(Arc::new),
-            own: summary.clone(),
-            searched: format!(
-                "{namespace}/{name} {node} {} {} {}",
-                Pod::of(&object).status().pod_ip(),
-                summary.status,
-                summary.reason
-            )
-            .to_lowercase(),
+            labels: labels.decode::<Labels>().unwrap_or_default(),
+            searched: format!("{namespace}/{name} {node} {address} {} {}{pairs}", summary.status, summary.reason)
+                .to_lowercase(),
             parents: owners.chain(object.label("kubernetes.io/service-name")).map(String::from).collect(),
             time: time.unwrap_or("").into(),
             object: serde_json::value::to_raw_value(&object)?,
@@ -125,7 +102,6 @@ pub(crate) struct Query {
     parents: Vec<String>,
     /// An invalid selector matches nothing.
     selector: Option<Result<Selector, String>>,
-    only_problems: bool,
     sort: Sort,
     is_reversed: bool,
     offset: usize,
@@ -150,7 +126,6 @@ impl Query {
                 ("node", _) => query.node = value.into(),
                 ("parents", _) => query.parents = value.split(',').map(String::from).collect(),
                 ("selector", _) => query.selector = Some(Selector::parse(&value)),
-                ("problems", "true") => query.only_problems = true,
                 ("reverse", "true") => query.is_reversed = true,
                 ("sort", "Status") => query.sort = Sort::Status,
                 ("sort", "Age") => query.sort = Sort::Age,
@@ -164,10 +139,9 @@ impl Query {
         query
     }
 
-    fn matches(&self, row: &Row, now: Timestamp) -> bool {
+    fn matches(&self, row: &Row) -> bool {
         (self.namespace.is_empty() || row.key.0.is_empty() || row.key.0 == self.namespace)
             && (self.node.is_empty() || row.node == self.node)
-            && (!self.only_problems || row.summary.problem_from.is_some_and(|from| from <= now))
             && (self.parents.is_empty() || row.parents.iter().any(|parent| self.parents.contains(parent)))
             && self.selector.as_ref().is_none_or(|parsed| parsed.as_ref().is_ok_and(|one| one.matches(&row.labels)))
             && self.words.iter().all(|word| row.searched.contains(word))
@@ -185,8 +159,8 @@ impl Query {
         if self.is_reversed { order.reverse() } else { order }
     }
 
-    pub(crate) fn run<'a>(&self, all: impl Iterator<Item = &'a Row>, now: Timestamp) -> Page<'a> {
-        let mut rows: Vec<&Row> = all.filter(|row| self.matches(row, now)).collect();
+    pub(crate) fn run<'a>(&self, all: impl Iterator<Item = &'a Row>) -> Page<'a> {
+        let mut rows: Vec<&Row> = all.filter(|row| self.matches(row)).collect();
         let (total, good) = (rows.len(), rows.iter().filter(|row| row.summary.tone == Tone::Good).count());
         let end = self.offset.saturating_add(self.limit);
         if end < total {
@@ -207,18 +181,18 @@ mod tests {
     fn rows_are_searched_sorted_and_paged() {
         let pod = |i: u64| {
             let status = json!({"phase": if i == 3 { "Failed" } else { "Succeeded" }, "containerStatuses": [{"restartCount": i}]});
-            let metadata = json!({"namespace": "n", "name": format!("Web-{i}"), "ownerReferences": [{"uid": format!("u{}", i % 2)}]});
+            let metadata = json!({"namespace": "n", "name": format!("Web-{i}"), "labels": {"app": format!("v{i}")}, "ownerReferences": [{"uid": format!("u{}", i % 2)}]});
             Row::of("", "pods", json!({"metadata": metadata, "status": status}).to_string().as_bytes()).unwrap()
         };
         let rows: Vec<Row> = (0..6).map(pod).collect();
         let names = |query: &str| {
-            let page = Query::parse(query).run(rows.iter(), Timestamp(1));
+            let page = Query::parse(query).run(rows.iter());
             format!("{} of {}", page.rows.iter().map(|row| &row.key.1[4..]).collect::<String>(), page.total)
         };
         assert_eq!(names("sort=Restarts&offset=1&limit=2"), "43 of 6");
         assert_eq!(names("parents=u1,other&reverse=true"), "531 of 3");
         assert_eq!(
-            [names("search=WEB+fail"), names("problems=true"), names("sort=Status&limit=1")],
+            [names("search=WEB+fail"), names("search=app%3Dv3"), names("sort=Status&limit=1")],
             ["3 of 1", "3 of 1", "3 of 6"]
         );
         assert_eq!([names("namespace=m"), names("offset=9")], [" of 0", " of 6"]);

@@ -15,12 +15,49 @@ use vt100::{Color, Screen};
 
 const ROWS: NonZeroU16 = NonZeroU16::new(30).unwrap();
 const COLUMNS: NonZeroU16 = NonZeroU16::new(120).unwrap();
+const SIDE_MAX: NonZeroU16 = NonZeroU16::new(400).unwrap();
+const SCROLLBACK_LINES: usize = 5_000;
 const REDRAW: Duration = Duration::from_millis(30);
 const SHELL: &str = "export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; else exec sh; fi";
+const INTERRUPTED: &str = "The connection was lost, because a master or the node has stopped. Open the shell again.";
 // The channels of v5.channel.k8s.io.
 const STDIN: u32 = 0;
 const STATUS: u32 = 3;
 const RESIZE: u32 = 4;
+
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Input {
+    Keys(String),
+    /// The rows and the columns.
+    Size([NonZeroU16; 2]),
+    /// Lines back, or forward if negative.
+    Scroll(isize),
+}
+
+fn frame(channel: u32, data: bytes::Bytes) -> ExecRequest {
+    ExecRequest { start: None, frame: Some(Frame { channel, data }) }
+}
+
+/// Returns what the container must get.
+fn apply(input: Input, terminal: &mut vt100::Parser) -> Option<ExecRequest> {
+    match input {
+        Input::Keys(keys) => {
+            terminal.screen_mut().set_scrollback(0);
+            Some(frame(STDIN, keys.into()))
+        }
+        Input::Size(size) => {
+            let [rows, columns] = size.map(|side| side.min(SIDE_MAX));
+            terminal.set_size(rows, columns);
+            Some(frame(RESIZE, json!({"Width": columns, "Height": rows}).to_string().into()))
+        }
+        Input::Scroll(n_lines) => {
+            let position = terminal.screen().scrollback().saturating_add_signed(n_lines);
+            terminal.screen_mut().set_scrollback(position);
+            None
+        }
+    }
+}
 
 fn color(base: u8, color: Color) -> String {
     match color {
@@ -33,10 +70,12 @@ fn color(base: u8, color: Color) -> String {
 /// The screen as text whose only escape sequences select colors. The cursor's cell is inverted.
 fn draw(screen: &Screen) -> String {
     let (mut text, mut current) = (String::new(), String::new());
-    for row in 0..ROWS.get() {
-        for column in 0..COLUMNS.get() {
+    let (rows, columns) = screen.size();
+    let has_cursor = !screen.hide_cursor() && screen.scrollback() == 0;
+    for row in 0..rows.get() {
+        for column in 0..columns.get() {
             let Some(cell) = screen.cell(row, column).filter(|cell| !cell.is_wide_continuation()) else { continue };
-            let is_cursor = !screen.hide_cursor() && screen.cursor_position() == (row, column);
+            let is_cursor = has_cursor && screen.cursor_position() == (row, column);
             let (bold, inverse) =
                 (if cell.bold() { ";1" } else { "" }, if cell.inverse() != is_cursor { ";7" } else { "" });
             let style = format!("\x1b[0{bold}{inverse}{}{}m", color(38, cell.fgcolor()), color(48, cell.bgcolor()));
@@ -54,24 +93,28 @@ fn draw(screen: &Screen) -> String {
 /// Returns the message that the page shows at the end.
 async fn relay(access: &Access, start: ExecStart, socket: &mut WebSocket) -> Result<String> {
     let (input, requests) = tokio::sync::mpsc::channel(64);
-    let frame = |channel: u32, data: bytes::Bytes| ExecRequest { start: None, frame: Some(Frame { channel, data }) };
     input.send(ExecRequest { start: Some(start), frame: None }).await?;
-    input.send(frame(RESIZE, json!({"Width": COLUMNS, "Height": ROWS}).to_string().into())).await?;
     let mut client = objects_client(cluster(access).connect().await?);
     let mut output = client.exec(ReceiverStream::new(requests)).await.map_err(client::Error::from)?.into_inner();
-    let (mut terminal, mut is_changed) = (vt100::Parser::new(ROWS, COLUMNS, 0), false);
+    let mut terminal = vt100::Parser::new(ROWS, COLUMNS, SCROLLBACK_LINES);
+    let mut is_changed = false;
     let mut redraws = tokio::time::interval(REDRAW);
     redraws.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let mut ending = None;
         tokio::select! {
             typed = socket.recv() => match typed {
-                Some(Ok(Message::Text(keys))) => input.send(frame(STDIN, keys.into())).await?,
+                Some(Ok(Message::Text(text))) => {
+                    is_changed = true;
+                    if let Some(request) = apply(serde_json::from_str(&text)?, &mut terminal) {
+                        input.send(request).await?;
+                    }
+                }
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => return Ok(String::new()),
             },
             received = output.message() => {
-                let received = received.map_err(client::Error::from)?.context("the connection closed")?;
+                let received = received.ok().flatten().context(INTERRUPTED)?;
                 if received.channel != STATUS {
                     terminal.process(&received.data);
                     is_changed = true;
@@ -114,6 +157,18 @@ pub(crate) async fn serve(access: Access, target: [String; 3], mut socket: WebSo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_resized_screen_scrolls_back_until_a_key_is_typed() {
+        let mut terminal = vt100::Parser::new(ROWS, COLUMNS, SCROLLBACK_LINES);
+        let send = |terminal: &mut vt100::Parser, text: &str| apply(serde_json::from_str(text).unwrap(), terminal);
+        assert!(send(&mut terminal, r#"{"size": [2, 4]}"#).is_some());
+        terminal.process(b"a\r\nb\r\nc");
+        send(&mut terminal, r#"{"scroll": 9}"#);
+        assert_eq!(draw(terminal.screen()), "\x1b[0ma   \nb   \n");
+        send(&mut terminal, r#"{"keys": "x"}"#);
+        assert!(draw(terminal.screen()).starts_with("\x1b[0mb"));
+    }
 
     #[test]
     fn cursor_movements_are_resolved_and_colors_are_kept() {
