@@ -23,6 +23,7 @@ application:
 faults:
 - {fault: crash, target: worker, every: 50s..90s, for: 2s..20s}
 - {fault: crash, target: leader, every: 90s..150s, for: 2s..20s}
+- {fault: crash, target: worker, every: 3m..4m, for: 35s..45s}
 - {fault: kill, target: leader, every: 40s..80s, for: 1s..5s}
 - {fault: kill, target: worker, every: 40s..80s, for: 1s..10s}
 - {fault: cut, target: worker, every: 70s..130s, for: 1s..15s}

@@ -144,6 +144,7 @@ impl Folder {
             false => Vec::new(),
         };
         let mut report = verdict::judge(&scenario, &run, &faults, &lines);
+        chaos::alarms::judge(&mut report, &scenario, &run, &faults, &events);
         application::judge(&mut report, &scenario, &run, &events);
         let files = [
             ("report.json", serde_json::to_string_pretty(&report)? + "\n"),

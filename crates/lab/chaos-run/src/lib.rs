@@ -6,6 +6,7 @@
 extern crate cli_support;
 
 mod accidents;
+mod alarms;
 mod api;
 mod application;
 mod bits;
@@ -495,6 +496,7 @@ impl Plan {
                 anyhow::anyhow!("no faults were injected because the application is not ready: {missing}")
             })?,
         }
+        let receiver = alarms::Receiver::add(world, stage).await?;
         let first_term = world.term().await;
         run.begun_us = world.recorder.begin();
         let (end, ended) = watch::channel(false);
@@ -561,6 +563,9 @@ impl Plan {
         }
         if let Some(of_pods) = of_pods {
             run.pods_unseen = watched_pods(world, of_pods).await.err();
+        }
+        if let Some(receiver) = receiver {
+            run.listened_us = Some(receiver.remove(world, run.begun_us, self.stop.subscribe()).await);
         }
         Ok(())
     }

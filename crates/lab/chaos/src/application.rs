@@ -121,6 +121,8 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
+    /// A message has announced a problem, or its end. `objects` are the names of its object and of those that it affects.
+    Problem { at_us: u64, uid: String, name: String, reason: String, objects: Vec<String>, is_open: bool },
     /// The anonymous resident memory of one of Balsa's processes.
     Memory { process: String, at_us: u64, bytes: u64 },
     Task {

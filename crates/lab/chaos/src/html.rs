@@ -138,7 +138,7 @@ fn timeline(run: &Run, faults: &[&FaultLine], lines: &[Line], events: &[Event]) 
     for event in events {
         match event {
             Event::Leader { at_us, leader } => leaders.push((*at_us, leader)),
-            Event::Memory { .. } => {}
+            Event::Memory { .. } | Event::Problem { .. } => {}
             Event::Task { task, at_us, took_us, error } => {
                 let title = error.clone().unwrap_or_else(|| "succeeded".into());
                 let lane = if error.is_some() { format!("{task} (failed)") } else { task.clone() };

@@ -4,6 +4,7 @@
 //! the verdict. Who harms members and runs clients is `balsa chaos`; docs/operations/chaos.md is for users.
 
 mod agree;
+pub mod alarms;
 pub mod application;
 mod doubts;
 mod failover;

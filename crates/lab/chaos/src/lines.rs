@@ -212,6 +212,9 @@ pub struct Run {
     /// What the hosts had too much of in the end, if that was checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaks: Option<Vec<String>>,
+    /// Until when the run has received the cluster's messages. `None` if it had no receiver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listened_us: Option<u64>,
 }
 
 fn sights(seen: &Seen) -> Vec<Sight> {

@@ -427,11 +427,16 @@ pub const CONVERGES: &str = "converges";
 pub const STAYS_UP: &str = "stays-up";
 pub const VERIFIES: &str = "verifies";
 pub const LEAKS: &str = "leaks";
+pub const REPORTED: &str = "reported";
+pub const RESOLVED: &str = "resolved";
+pub const QUIET: &str = "quiet";
+/// The invariants about the messages that the cluster sends.
+pub const ALARMS: [&str; 3] = [REPORTED, RESOLVED, QUIET];
 
 /// Every invariant that a scenario may name.
 pub fn invariants() -> Vec<&'static str> {
     let judged = judge::CHECKS.iter().map(|(name, _)| *name);
-    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP, VERIFIES, LEAKS]).collect()
+    judged.chain([BOUND_ONCE, BINDS, SERVES, CONVERGES, STAYS_UP, VERIFIES, LEAKS]).chain(ALARMS).collect()
 }
 
 impl Scenario {

@@ -1,6 +1,6 @@
 //! A report as people read it: report.txt, and what `balsa chaos` prints.
 
-use crate::scenario::{LEAKS, VERIFIES, invariants};
+use crate::scenario::{ALARMS, LEAKS, VERIFIES, invariants};
 use crate::verdict::{Report, Verdict};
 
 /// A name and what belongs to it, with commas between, on as many lines of 80 columns as that takes.
@@ -48,8 +48,8 @@ impl Report {
             counts.reads_failed,
             counts.shown,
         );
-        let usual = invariants().into_iter().filter(|name| ![VERIFIES, LEAKS].contains(name));
-        if !self.judged.iter().eq(usual) {
+        let usual = invariants().into_iter().filter(|name| ![VERIFIES, LEAKS].contains(name) && !ALARMS.contains(name));
+        if !self.judged.iter().filter(|name| !ALARMS.contains(&name.as_ref())).eq(usual) {
             text.push_str(&row("checked", &self.judged));
         }
         if counts.pods + counts.bound > 0 {

@@ -3,7 +3,9 @@
 use crate::doubts::{doubts, is_cut, is_healed, unwhole};
 use crate::failover::{Failover, Percentiles, Times, failovers};
 use crate::lines::{FaultLine, Line, Run, WriteEnd, gone_in_the_end, history, hole, value_of_two};
-use crate::scenario::{BINDS, BOUND_ONCE, CONVERGES, Fault, LEAKS, SERVES, STAYS_UP, Scenario, VERIFIES, invariants};
+use crate::scenario::{
+    ALARMS, BINDS, BOUND_ONCE, CONVERGES, Fault, LEAKS, SERVES, STAYS_UP, Scenario, VERIFIES, invariants,
+};
 use crate::schedule::{self, Start};
 use crate::serves::unserved;
 use crate::span::Millis;
@@ -187,6 +189,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
     let is_judged =
         |name: &&str| scenario.judges(name) && scenario.has_grounds(name) && !(run.ends_unseen && *name == STAYS_UP);
     let judged = invariants().into_iter().filter(is_judged).filter(|name| *name != LEAKS || run.leaks.is_some());
+    let judged = judged.filter(|name| !ALARMS.contains(name) || run.listened_us.is_some());
     further += violations.len().saturating_sub(LISTED_MAX);
     violations.truncate(LISTED_MAX);
     Report {
