@@ -30,6 +30,7 @@ mod ops;
 mod parallel;
 mod placing;
 mod pods;
+mod problems;
 mod recovery;
 mod refusals;
 mod rounds;

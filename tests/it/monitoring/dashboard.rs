@@ -1,6 +1,7 @@
 //! Every page and action of the dashboard in a browser, and a leader change while it is open.
 
 use super::browser::Browser;
+use super::firefox::Firefox;
 use super::{Running, http};
 use crate::cluster::{Cluster, binary};
 use crate::workloads::template;
@@ -44,8 +45,9 @@ pub(crate) fn open(browser: &mut Browser, page: &str, text: &str) {
     browser.wait_for(text);
 }
 
-fn a_previous_log_is_two_clicks_from_the_front_page(browser: &mut Browser) {
-    open(browser, "cluster", "default/crashing-");
+fn a_previous_log_is_reached_from_the_front_page(browser: &mut Browser) {
+    open(browser, "cluster", "c exited with 3");
+    click(browser, "default/crashing");
     click(browser, "default/crashing-");
     click(browser, "Previous log");
     let chosen = "[...document.querySelectorAll('.choices b')].some((one) => one.textContent === 'Previous log')";
@@ -78,30 +80,82 @@ fn a_shell_runs_commands(browser: &mut Browser) {
     browser.run("document.querySelector('#shell').close()");
 }
 
-fn the_front_page_lists_broken_routes_and_backups(cluster: &Cluster, browser: &mut Browser) {
-    let rules = json!([{"host": "a.example"}]);
-    let login =
-        json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "none"});
-    cluster.put("Ingress", "closed", json!({"metadata": {"annotations": login}, "spec": {"rules": rules}}));
-    cluster.put("Ingress", "plain", json!({"spec": {"rules": rules, "tls": [{"secretName": "absent"}]}}));
+/// Their problems take 20 s to open, so this comes early.
+fn break_routes_and_an_autoscaler(cluster: &Cluster) {
+    let backend = json!({"service": {"name": "absent", "port": {"number": 80}}});
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
+    cluster.put("Ingress", "nowhere", json!({"spec": {"rules": [{"host": "a.example", "http": {"paths": [path]}}]}}));
     cluster.put("Service", "empty", json!({"spec": {"selector": {"app": "none"}, "ports": [{"port": 80}]}}));
-    let spec = json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/absent", "ports": [{"port": 80}]});
-    cluster.put("Service", "pending", json!({"spec": spec}));
-    let failed = json!({"metadata": {"namespace": "kube-system"}, "data": {"by": "master-1", "failure": "disk full"}});
-    cluster.put("ConfigMap", "balsa-backups", failed);
-    open(browser, "cluster", "master-1: disk full");
-    for (name, status) in [
-        ("closed", "Closed"),
-        ("plain", "No certificate"),
-        ("empty", "No endpoints"),
-        ("pending", "No address"),
-        ("crashing", "All pods fail"),
-    ] {
-        browser.wait_until(&format!(
-            "[...document.querySelectorAll('tr')].some((row) => row.textContent.includes('default/{name}{status}'))"
-        ));
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "crashing"});
+    cluster.put("HorizontalPodAutoscaler", "blind", json!({"spec": {"maxReplicas": 2, "scaleTargetRef": target}}));
+}
+
+fn has_row(browser: &mut Browser, text: &str) {
+    browser
+        .wait_until(&format!("[...document.querySelectorAll('tr')].some((row) => row.textContent.includes('{text}'))"));
+}
+
+fn the_leaders_problems_are_shown_despite_a_search(browser: &mut Browser) {
+    open(browser, "cluster?search=other", "Problems (");
+    for row in ["default/nowhereBackendMissing", "default/emptyNoBackends", "default/crashingCrashLoop"] {
+        has_row(browser, row);
     }
     browser.capture("problems");
+    open(browser, "workloads", "default/blind");
+    has_row(browser, "CrashLoopc exited with 3");
+    browser.wait_until("document.querySelector('button[title*=\"The autoscaler blind will change\"]') !== null");
+}
+
+fn a_log_with_long_lines_has_its_end_and_can_be_searched_and_paused(browser: &mut Browser) {
+    open(browser, "pods/default/verbose", "FATAL");
+    open(browser, "pods/default/verbose?search=n599+", "1 matches");
+    click(browser, "Pause");
+    browser.wait_for("Log (paused)");
+}
+
+fn an_address_has_the_namespace_and_the_search(browser: &mut Browser) {
+    open(browser, "pods?namespace=default&search=app%3Dmarkup", "default/markup");
+    browser.call("Page.reload", json!({}));
+    let fields = "['#namespace', '#search'].map((id) => document.querySelector(id).value).join()";
+    browser.wait_until(&format!(
+        "{fields} === 'default,app=markup' && document.querySelectorAll('tbody tr').length === 1"
+    ));
+}
+
+fn a_rollback_skips_restarts_and_its_result_is_in_view(cluster: &Cluster, browser: &mut Browser) {
+    let template = || cluster.object("deployment", "web")["spec"]["template"].take();
+    cluster.kubectl(&["set", "env", "deployment/web", "V=bad"], "");
+    open(browser, "workloads", "default/web");
+    press(browser, "Restart the pods of default/web", 0);
+    eventually("the restart", || template()["metadata"]["annotations"].is_object());
+    open(browser, "deployments/default/web", "Revisions");
+    browser.wait_until("document.querySelectorAll('[data-key=Revisions] tbody tr').length === 3");
+    press(browser, "Roll default/web back to revision 1 of", 0);
+    eventually("the first version", || template()["spec"]["containers"][0]["env"].is_null());
+    browser.wait_for("The change was applied");
+    browser.wait_until("scrollTo(0, 9999); document.querySelector('#notice').getBoundingClientRect().top >= 0");
+}
+
+fn without_a_quorum_no_list_looks_current(cluster: &Cluster, browser: &mut Browser) {
+    open(browser, "workloads", "default/web");
+    cluster.dev_each("kill", &["master-1", "master-2"]);
+    browser.wait_until("document.querySelector('main.stale') !== null");
+    browser.wait_for("Not up to date");
+    open(browser, "cluster", "has no quorum");
+    browser.capture("no-quorum");
+    cluster.dev_each("start", &["master-1", "master-2"]);
+    browser.wait_until("document.querySelector('#stale').hidden");
+}
+
+fn the_main_pages_work_in_firefox(cluster: &Cluster, url: &str) {
+    let mut firefox = Firefox::start(&cluster.dir.join("firefox"));
+    firefox.open(url, "c exited with 3");
+    let origin = url.split_once('#').unwrap().0;
+    for (page, text) in
+        [("workloads", "Autoscalers"), ("nodes/worker-1", "Memory, peak"), ("pods/default/markup", HTML)]
+    {
+        firefox.open(&format!("{origin}#/{page}"), text);
+    }
 }
 
 fn a_failed_read_does_not_look_like_an_empty_list(browser: &mut Browser) {
@@ -124,7 +178,10 @@ fn a_pod_is_deleted_from_the_page_of_its_service(cluster: &Cluster, browser: &mu
     eventually("the pod to be deleted", || !pods().contains(name));
 }
 
-pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
+fn create_objects(cluster: &Cluster) {
+    break_routes_and_an_autoscaler(cluster);
+    let long_lines = "x=$(printf %9000s); for i in $(seq 600); do echo \"n$i $x\"; done; echo FATAL; exec sleep 9999";
+    cluster.put("Pod", "verbose", template("verbose", long_lines));
     cluster.put(
         "Deployment",
         "web",
@@ -145,7 +202,10 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     cluster.put("Ingress", "front", json!({"spec": {"defaultBackend": backend}}));
     cluster.ready("markup", &Value::Null);
+}
 
+pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
+    create_objects(cluster);
     let (_ui, url) = serve(cluster);
     let (address, token) = url.trim_start_matches("http://").split_once("/#token=").unwrap();
     let status = |headers: &str| {
@@ -166,7 +226,8 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     let pages = [
         ("cluster", "Insufficient cpu"),
         ("nodes", "worker-3"),
-        ("nodes/worker-1", "Conditions"),
+        ("nodes/worker-1", "Memory, peak"),
+        ("projects", "Projects\nNone"),
         ("pods", "default/markup"),
         ("services", "80/TCP"),
         ("events", "FailedScheduling"),
@@ -188,12 +249,15 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
         json!(["Balsa", 0])
     );
 
-    a_previous_log_is_two_clicks_from_the_front_page(browser);
+    a_previous_log_is_reached_from_the_front_page(browser);
     a_secret_is_hidden_until_asked_for(browser);
     a_shell_runs_commands(browser);
     a_failed_read_does_not_look_like_an_empty_list(browser);
     a_pod_is_deleted_from_the_page_of_its_service(cluster, browser);
-    the_front_page_lists_broken_routes_and_backups(cluster, browser);
+    the_leaders_problems_are_shown_despite_a_search(browser);
+    a_log_with_long_lines_has_its_end_and_can_be_searched_and_paused(browser);
+    an_address_has_the_namespace_and_the_search(browser);
+    the_main_pages_work_in_firefox(cluster, &url);
 
     browser.run("location.hash = '#/cluster'");
     let old = cluster.leader();
@@ -209,16 +273,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     browser.capture("workloads");
     press(browser, "Scale default/web", 2);
     eventually("the new scale", || cluster.object_if("deployment", "web", |web| web["spec"]["replicas"] == 2));
-    for (question, revision, is_restarted) in
-        [("Restart the pods of default/web", "2", true), ("Roll default/web back", "3", false)]
-    {
-        press(browser, question, 0);
-        let web = eventually("the new revision", || {
-            cluster.object_if("deployment", "web", |web| {
-                web["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == revision
-            })
-        });
-        assert_eq!(web["spec"]["template"]["metadata"]["annotations"].is_object(), is_restarted);
-    }
+    a_rollback_skips_restarts_and_its_result_is_in_view(cluster, browser);
+    without_a_quorum_no_list_looks_current(cluster, browser);
     assert_eq!(browser.errors, [Value::Null; 0]);
 }

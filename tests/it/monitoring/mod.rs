@@ -3,6 +3,7 @@
 mod autoscaling;
 pub(crate) mod browser;
 pub(crate) mod dashboard;
+mod firefox;
 mod kubelet;
 mod logs;
 pub(crate) mod prometheus;

@@ -102,7 +102,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 34] = [
+    let table: [(Purpose, bool, &[&str]); 36] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -150,6 +150,8 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("systemd-analyze") && exists("socat"), &["systemd", "socat"]),
         (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
         (Purpose::Test, exists("chromium"), &["chromium", "fonts-dejavu-core"]),
+        (Purpose::Test, exists("firefox-esr"), &["firefox-esr"]),
+        (Purpose::Test, exists("prometheus-alertmanager"), &["prometheus-alertmanager"]),
         // The gRPC example in Python, and the stubs of the one in Go.
         (Purpose::Test, has_python_grpc(), &["python3-grpcio", "python3-protobuf"]),
         (

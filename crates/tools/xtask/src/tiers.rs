@@ -78,6 +78,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "ops::the_group_changes"),
     ("tests", "ops::two_survivors"),
     ("tests", "placing::"),
+    ("tests", "problems::"),
     ("tests", "recovery::"),
     ("tests", "refusals::"),
     ("tests", "rounds::"),
