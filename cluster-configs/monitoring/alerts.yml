@@ -9,6 +9,19 @@ groups:
         annotations:
           summary: The cluster has no leader and accepts no writes.
           description: Start the masters that are down. If a majority is lost, see "Recover from quorum loss" in docs/operations/runbooks.md.
+      # A problem opens only after its fault has lasted, so these two need no `for`.
+      - alert: BalsaProblemCritical
+        expr: max by (namespace, problem, reason) (balsa_problem{severity="critical", silenced="false"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The problem {{ $labels.namespace }}/{{ $labels.problem }} is open, with the reason {{ $labels.reason }}.
+          description: Run `balsa problems -n {{ $labels.namespace }}` for its cause and remedy.
+      - alert: BalsaProblemWarning
+        expr: max by (namespace, problem, reason) (balsa_problem{severity="warning", silenced="false"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The problem {{ $labels.namespace }}/{{ $labels.problem }} is open, with the reason {{ $labels.reason }}.
+          description: Run `balsa problems -n {{ $labels.namespace }}` for its cause and remedy.
       - alert: BalsaMasterDown
         expr: up{job="balsa-masters"} == 0
         for: 2m
