@@ -75,7 +75,7 @@ export function app(namespace, project, command) {
 }
 
 /** The project that an object belongs to, if `balsa deploy` has written it. @param {Item} item @returns {string | undefined} */
-export const projectOf = ({ metadata }) => metadata.labels?.["deploy.balsa.dev/project"];
+export const projectOf = ({ metadata }) => metadata.annotations?.["deploy.balsa.dev/project"];
 
 /** @param {string} namespace */
 const scope = (namespace) => (namespace ? `/namespaces/${encodeURIComponent(namespace)}` : "");

@@ -1,12 +1,13 @@
 // @ts-check
 // The leader's list of problems. The page has no rules of its own.
 
-import { json, resourceOf } from "./api.js";
+import { json, keyOf, resourceOf, rows } from "./api.js";
 import { age, element, lines, link, muted, option, parameters, section, state, table } from "./view.js";
 
 /** @typedef {import("./api.js").Item} Item */
 
 const AFFECTED_SHOWN = 5;
+const PODS_CHECKED = 50;
 /** The kinds that have a page, each with its API version. @type {Map<string, string>} */
 const LINKED = new Map(Object.entries({
   Node: "v1", Pod: "v1", Service: "v1", Secret: "v1", ConfigMap: "v1", PersistentVolumeClaim: "v1", PersistentVolume: "v1",
@@ -58,12 +59,20 @@ export const problemTable = (problems) => table(problems, {
   Since: (one) => element("span", { title: one.since }, one.ended ? `${age(one.since)} to ${age(one.ended)} ago` : age(one.since)),
 }, { key: (one) => one.metadata.uid });
 
+/** A fault becomes a problem once it has lasted. Until then, the page must not report health. @param {string} namespace @param {string} place */
+async function calm(namespace, place) {
+  const pods = await rows("pods", { namespace, sort: "Status", limit: String(PODS_CHECKED) }).catch(() => undefined);
+  const failing = pods?.rows.find(({ object, summary }) => summary.tone === "bad" && object.status?.phase !== "Failed");
+  if (!failing) return state("good", `No problems found${place}`);
+  return lines([state("warn", "No warning is open"), muted(`The pod ${keyOf(failing.object)} does not work now: ${failing.summary.reason}`)]);
+}
+
 /** No search applies to this list. @param {string} namespace */
 export async function problemSections(namespace) {
   const { problems, doubt, isForbidden } = known;
   const alarms = problems.filter((one) => one.severity !== "Notice").length;
   const place = namespace ? ` in the namespace ${namespace}` : "";
-  const verdict = doubt ? state("warn", isForbidden ? "Unknown. Enter a namespace that you may read." : "This list is not current") : alarms ? "" : state("good", `No problems found${place}`);
+  const verdict = doubt ? state("warn", isForbidden ? "Unknown. Enter a namespace that you may read." : "This list is not current") : alarms ? "" : await calm(namespace, place);
   const since = parameters().get("past") ?? "";
   const choices = element("div", { class: "choices pager" }, muted("Past problems"),
     ...Object.entries({ None: "", "24 hours": "24h", "7 days": "7d" }).map(([label, past]) => option(label, { past }, past === since)));

@@ -28,7 +28,7 @@ export async function projects({ namespace, search }) {
 
 /** @param {string} namespace @param {string} name */
 export async function project(namespace, name) {
-  const filter = { namespace, selector: `deploy.balsa.dev/project=${name}` };
+  const filter = { namespace, project: name };
   const [{ releases }, ...services] = await Promise.all([read(namespace, name, "history"), ...["deployments", "daemonsets", "jobs", "cronjobs"].map((resource) => listing(resource, filter, true))]);
   /** @param {Item} release @param {boolean} keepsVariables */
   const rollBack = ({ number, time }, keepsVariables) => ({

@@ -19,6 +19,8 @@ pub(crate) struct Row {
     time: String,
     #[serde(skip)]
     node: String,
+    #[serde(skip)]
+    project: String,
     /// The UIDs of its owners, or of an event's subject, and its Service if it is an EndpointSlice.
     #[serde(skip)]
     parents: Vec<String>,
@@ -74,6 +76,7 @@ impl Row {
             searched: format!("{namespace}/{name} {node} {address} {} {}{pairs}", summary.status, summary.reason)
                 .to_lowercase(),
             parents: owners.chain(object.label("kubernetes.io/service-name")).map(String::from).collect(),
+            project: object.annotation(objects::compose::PROJECT).unwrap_or_default().into(),
             time: time.unwrap_or("").into(),
             object: serde_json::value::to_raw_value(&object)?,
             key: (namespace, name),
@@ -99,6 +102,7 @@ pub(crate) struct Query {
     /// Every word must occur.
     words: Vec<String>,
     node: String,
+    project: String,
     parents: Vec<String>,
     /// An invalid selector matches nothing.
     selector: Option<Result<Selector, String>>,
@@ -124,6 +128,7 @@ impl Query {
                 ("namespace", _) => query.namespace = value.into(),
                 ("search", _) => query.words = value.to_lowercase().split_whitespace().map(String::from).collect(),
                 ("node", _) => query.node = value.into(),
+                ("project", _) => query.project = value.into(),
                 ("parents", _) => query.parents = value.split(',').map(String::from).collect(),
                 ("selector", _) => query.selector = Some(Selector::parse(&value)),
                 ("reverse", "true") => query.is_reversed = true,
@@ -142,6 +147,7 @@ impl Query {
     fn matches(&self, row: &Row) -> bool {
         (self.namespace.is_empty() || row.key.0.is_empty() || row.key.0 == self.namespace)
             && (self.node.is_empty() || row.node == self.node)
+            && (self.project.is_empty() || row.project == self.project)
             && (self.parents.is_empty() || row.parents.iter().any(|parent| self.parents.contains(parent)))
             && self.selector.as_ref().is_none_or(|parsed| parsed.as_ref().is_ok_and(|one| one.matches(&row.labels)))
             && self.words.iter().all(|word| row.searched.contains(word))
@@ -196,6 +202,13 @@ mod tests {
             ["3 of 1", "3 of 1", "3 of 6"]
         );
         assert_eq!([names("namespace=m"), names("offset=9")], [" of 0", " of 6"]);
+    }
+
+    #[test]
+    fn the_objects_of_a_project_are_selected() {
+        let service = json!({"metadata": {"annotations": {objects::compose::PROJECT: "shop"}}});
+        let rows = [Row::of("apps", "deployments", service.to_string().as_bytes()).unwrap()];
+        assert_eq!(["project=shop", "project=blog"].map(|query| Query::parse(query).run(rows.iter()).total), [1, 0]);
     }
 
     #[test]
