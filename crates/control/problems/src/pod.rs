@@ -109,15 +109,18 @@ fn is_known(exit: &ContainerStateTerminated) -> bool {
 }
 
 /// A termination message is the program's own output, so the text leaves it out.
-fn of_exit(container: &str, exit: ContainerStateTerminated) -> Fault {
+fn of_exit(container: &str, exit: ContainerStateTerminated, events: &[Event]) -> Fault {
     let exited = format!("{container} exited with {}", exit.exit_code().unwrap_or_default());
-    let fault = match exit.reason() {
+    let mut fault = match exit.reason() {
         "StartError" => {
             Fault::of_pod(Reason::ContainerNotStarted, format!("its command cannot start: {}", exit.message()))
         }
         "OOMKilled" => Fault::of_pod(Reason::OutOfMemory, exited + ", because it exceeded its memory limit"),
         _ => Fault::of_pod(Reason::CrashLoop, exited),
     };
+    if let Some(probe) = failed_probe(events, exit.started_at()).filter(|probe| !probe.starts_with("Readiness")) {
+        fault.text = format!("{}, after this: {probe}", fault.text);
+    }
     Fault { container: container.into(), ..fault }
 }
 
@@ -147,12 +150,7 @@ fn of_container(status: ContainerStatus, events: &[Event]) -> Option<Fault> {
             });
         }
     };
-    let exit = exit.filter(is_known)?;
-    let mut fault = of_exit(status.name(), exit);
-    if let Some(probe) = failed_probe(events, exit.started_at()).filter(|probe| !probe.starts_with("Readiness")) {
-        fault.text = format!("{}, after this: {probe}", fault.text);
-    }
-    Some(fault)
+    Some(of_exit(status.name(), exit.filter(is_known)?, events))
 }
 
 fn dependencies(pod: Pod) -> Vec<Dependency> {
@@ -217,12 +215,12 @@ pub fn diagnose(pod: Pod, events: &[Event]) -> Diagnosis {
     }
 }
 
-fn relapse_of(status: ContainerStatus, created: Timestamp, now: Timestamp) -> Option<Fault> {
+fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now: Timestamp) -> Option<Fault> {
     let n_restarts = status.restart_count().filter(|n| *n >= 2)?;
     let exit = status.last_state().terminated().present().filter(is_known)?;
     let ran_ms = exit.finished_at()?.since_ms(exit.started_at()?);
     let running_ms = now.since_ms(status.state().running().started_at()?);
-    let fault = of_exit(status.name(), exit);
+    let fault = of_exit(status.name(), exit, events);
     if ran_ms < STABLE_MS {
         return (running_ms < ran_ms + 5_000).then_some(fault);
     }
@@ -236,11 +234,13 @@ fn relapse_of(status: ContainerStatus, created: Timestamp, now: Timestamp) -> Op
 }
 
 /// The fault of a container that runs now, but has failed repeatedly, and has not yet outlasted its last run.
-pub fn relapse(pod: Pod, now: Timestamp) -> Option<Fault> {
+/// Few pods have restarted, so `events` is called only for those.
+pub(crate) fn relapse<'a>(pod: Pod, events: impl FnOnce() -> Vec<Event<'a>>, now: Timestamp) -> Option<Fault> {
     let has_restarted = statuses(pod).any(|one| one.restart_count() >= Some(2));
     if !has_restarted {
         return None;
     }
     let created = pod.metadata().creation_timestamp()?;
-    statuses(pod).find_map(|status| relapse_of(status, created, now))
+    let events = events();
+    statuses(pod).find_map(|status| relapse_of(status, &events, created, now))
 }

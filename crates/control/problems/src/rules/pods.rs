@@ -189,7 +189,7 @@ pub(super) fn worst<'a>(
 /// The first pod that is ready now, but keeps failing.
 pub(super) fn relapsing<'a>(mut pods: impl Iterator<Item = &'a Record>, context: &Context) -> Option<Trouble> {
     pods.find_map(|record| {
-        let fault = pod::relapse(record.view(), context.now)?;
+        let fault = pod::relapse(record.view(), || events::of(record, context.view), context.now)?;
         let roots = roots(record, fault.reason, context);
         Some(Trouble { pod: record.key.clone(), fault, roots, standing: Standing::Independent })
     })

@@ -20,10 +20,13 @@ const WITH_TEMPLATE: [KindId; 7] = [
 /// Of the pods that a Service selects, so many name their workloads.
 const OWNERS_MAX: usize = 16;
 
+/// A pod that lacks a named target port is an endpoint without ports.
 pub(super) fn has_endpoints(service: &Key, view: &View) -> bool {
+    let needs_port = view.get(service).is_some_and(|record| !record.view::<Service>().spec().ports().is_empty());
     view.slices_of(&service.namespace, &service.name).any(|slice| {
         let slice = slice.view::<EndpointSlice>();
-        slice.endpoints().iter().any(|endpoint| endpoint.conditions().ready() != Some(false))
+        let is_usable = !needs_port || !slice.ports().is_empty();
+        is_usable && slice.endpoints().iter().any(|endpoint| endpoint.conditions().ready() != Some(false))
     })
 }
 

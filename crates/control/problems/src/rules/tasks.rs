@@ -80,7 +80,7 @@ fn obstacle(job: &Record, task: &Key, context: &Context) -> Option<Finding> {
     let n_retries = status.failed().max(active.iter().map(|pod| restarts(pod)).max()).unwrap_or(0);
     let is_stable = |pod: &&Record| {
         let has_lasted = restarts(pod) > 0 || context.age_ms(pod) > MINUTE_MS / 2;
-        pod.header.ready && has_lasted && crate::pod::relapse(pod.view(), context.now).is_none()
+        pod.header.ready && has_lasted && crate::pod::relapse(pod.view(), Vec::new, context.now).is_none()
     };
     if n_retries <= RETRIES_MAX || status.succeeded().unwrap_or(0) > 0 || active.iter().any(is_stable) {
         return None;
