@@ -31,11 +31,14 @@ fn differences(expected: &[[&str; 3]], open: &[Value]) -> Vec<String> {
 }
 
 fn every_interface_has_them(cluster: &Cluster) {
-    let output = cluster.run(&["problems"]);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1));
-    assert_contains(&text, "CRITICAL: Deployment default/exits has no ready pod");
-    assert_contains(&text, "Ingress default/starved, Service default/exits");
+    // The pod is ready for a moment after each restart, and the problem follows that.
+    eventually("the problem with its symptoms", || {
+        let output = cluster.run(&["problems"]);
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(1));
+        assert_contains(&text, "CRITICAL: Deployment default/exits has no ready pod");
+        assert_contains(&text, "Ingress default/starved, Service default/exits");
+    });
     assert!(cluster.ok(&["status"]).starts_with("CRITICAL: "));
     assert_contains(&cluster.kubectl(&["get", "problems"], ""), "deployment.exits");
     assert_contains(&cluster.kubectl(&["get", "--raw", "/metrics"], ""), "problem=\"deployment.exits\"");
