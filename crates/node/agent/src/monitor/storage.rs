@@ -159,10 +159,13 @@ async fn keep_written(state: &State) {
     loop {
         tokio::time::sleep(EVERY).await;
         let sandboxes = state.worlds.borrow().clone();
-        let usage = if sandboxes.is_empty() {
-            BTreeMap::new()
-        } else {
-            state.options.runtime.usage().await.unwrap_or_default()
+        let read = if sandboxes.is_empty() { Ok(BTreeMap::new()) } else { state.options.runtime.usage().await };
+        let usage = match read {
+            Ok(usage) => usage,
+            Err(error) => {
+                tracing::warn!(%error, "cannot measure the files of containers; keeping the last sizes");
+                continue;
+            }
         };
         let mut written: BTreeMap<String, i64> = BTreeMap::new();
         for (sandbox, container) in super::running(&sandboxes) {
