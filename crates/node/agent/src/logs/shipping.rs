@@ -142,9 +142,17 @@ pub(crate) async fn keep(state: &Arc<State>) {
     loop {
         let started = Instant::now();
         let own = state.clone();
+        let mut open = std::mem::take(&mut sources);
         let batch;
-        (batch, sources) =
-            blocking(move || Ok((collect(&own, &mut sources, caught_up), sources))).await.unwrap_or_default();
+        (batch, sources) = match blocking(move || Ok((collect(&own, &mut open, caught_up), open))).await {
+            Ok(collected) => collected,
+            Err(error) => {
+                // The next pass opens the logs again, at their stored positions.
+                tracing::warn!(%error, "cannot read the logs for the collector; retrying");
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
+        };
         for lines in batch.lines.chunks(REQUEST_LINES_MAX) {
             deliver(state, collector, lines).await;
         }
