@@ -21,6 +21,14 @@ pub struct Identity {
     pub key: String,
 }
 
+impl Identity {
+    /// `None` if the certificate does not parse, which the connection then reports.
+    pub(crate) fn expires_at(&self) -> Option<jiff::Timestamp> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
+        jiff::Timestamp::from_second(pem.parse_x509().ok()?.validity().not_after.timestamp()).ok()
+    }
+}
+
 /// A server under its name in the kubeconfig.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {

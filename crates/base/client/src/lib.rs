@@ -162,7 +162,7 @@ impl Client {
             n_rounds += 1;
             match self.patience.next_round(n_rounds, false, started.elapsed()) {
                 Some(next) => round = next,
-                None => return Err(unanswered(first_error)),
+                None => return Err(self.explained(unanswered(first_error))),
             }
         }
     }
@@ -221,8 +221,19 @@ impl Client {
             n_rounds += 1;
             match self.patience.next_round(n_rounds, connected, started.elapsed()) {
                 Some(next) => round = next,
-                None => return Err(unanswered(last_answer.or(first_error))),
+                None => return Err(self.explained(unanswered(last_answer.or(first_error)))),
             }
+        }
+    }
+
+    /// A server closes the connection of an expired certificate, which looks like an outage.
+    fn explained(&self, error: Error) -> Error {
+        let end = self.access.identity.as_ref().and_then(Identity::expires_at);
+        match (error, end) {
+            (Error::Unanswered { .. }, Some(end)) if end < jiff::Timestamp::now() => Error::Kubeconfig(format!(
+                "its client certificate expired at {end}; run `balsa kubeconfig` on a master to get a new one"
+            )),
+            (error, _) => error,
         }
     }
 
@@ -253,5 +264,34 @@ fn unanswered(why: Option<Error>) -> Error {
         Error::Refused(status) if std::error::Error::source(&*status).is_none() => Error::GivenUp(status),
         doubtful @ Error::Doubtful { .. } => doubtful,
         source => Error::Unanswered { source: Box::new(source) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The error of a call to a port on which nothing listens, with a certificate that expires in that year.
+    async fn failure(year: i32) -> String {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let certificate = params.self_signed(&key).unwrap().pem();
+        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let access = Access {
+            ca: certificate.clone(),
+            identity: Some(Identity { certificate, key: key.serialize_pem() }),
+            servers: vec![Server { name: "m".into(), address }],
+            namespace: None,
+        };
+        let client =
+            Client::with_patience(access, Patience { total: std::time::Duration::ZERO, ..Patience::default() });
+        client.call(async |_| Ok(Response::new(()))).await.unwrap_err().to_string()
+    }
+
+    #[tokio::test]
+    async fn an_expired_certificate_is_not_reported_as_an_outage() {
+        assert!(failure(2001).await.contains("its client certificate expired at 2001-01-01T00:00:00Z"));
+        assert!(failure(3001).await.starts_with("no master in the kubeconfig is reachable"));
     }
 }
