@@ -4,29 +4,12 @@ use crate::Sender;
 use authz::Attributes;
 use front::Front;
 use front::accounting::NamespaceUsage;
-use metering::{History, Recommendation};
+use metering::{History, Needs};
 use objects::needs::{Side, amounts};
-use objects::problem::ObjectName;
 use objects::selector::Selector;
 use objects::views::Container;
 use objects::{Record, Status, Timestamp, registry, resources};
 use protos::observe as pb;
-use std::collections::BTreeMap;
-
-/// What the containers of each workload have needed on any node.
-type Needs = BTreeMap<(ObjectName, String), Recommendation>;
-
-fn needs(namespace: &str, history: &History, now: Timestamp) -> Needs {
-    let mut needs = Needs::new();
-    let all = history.all_latest(now).flat_map(|(_, report)| &report.workloads);
-    for one in all.filter(|one| ["", &one.workload.namespace].contains(&namespace)) {
-        for (container, recommended) in &one.containers {
-            let largest = needs.entry((one.workload.clone(), container.clone())).or_default();
-            *largest = largest.max(*recommended);
-        }
-    }
-    needs
-}
 
 fn of_pod(record: &Record, history: &History, needs: &Needs, now: Timestamp) -> Option<Vec<pb::ContainerUsage>> {
     let (report, _) = history.latest(record.header.node_name.as_deref()?, now)?;
@@ -69,7 +52,8 @@ pub(crate) async fn usage(
     crate::placement::compute(front, sender, move |view| {
         let pods =
             view.list(registry::POD, &request.namespace, None).filter(|pod| selector.matches(&pod.header.labels));
-        let needs = needs(&request.namespace, &history.read(), now);
+        let needs =
+            history.read().needs(|workload| ["", &workload.namespace].contains(&request.namespace.as_str()), now);
         Ok(pb::UsageResponse {
             containers: pods.filter_map(|pod| of_pod(pod, &history.read(), &needs, now)).flatten().collect(),
         })

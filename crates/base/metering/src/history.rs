@@ -1,6 +1,7 @@
 //! The latest report of each node, and 15 minutes of points for nodes, pods and autoscalers.
 
-use crate::{Amount, Report};
+use crate::{Amount, Recommendation, Report};
+use objects::problem::ObjectName;
 use objects::{Key, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,6 +11,8 @@ const STEP_MS: i64 = 15_000;
 const SPAN_MS: i64 = 900_000;
 /// Pods of one node that have a history.
 const PODS_MAX: usize = 2_000;
+
+pub type Needs = BTreeMap<(ObjectName, String), Recommendation>;
 
 /// For a node or pod, millicores and MiB. For an autoscaler, its replicas and the value of its first metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -86,6 +89,19 @@ impl History {
     pub fn all_latest(&self, now: Timestamp) -> impl Iterator<Item = (&str, &Report)> {
         let fresh = self.nodes.iter().filter(move |(_, node)| now.since_ms(node.at).abs() < FRESH_MS);
         fresh.map(|(name, node)| (name.as_str(), &node.latest))
+    }
+
+    /// The most that the containers of these workloads have needed on any node, by workload and container name.
+    pub fn needs(&self, is_wanted: impl Fn(&ObjectName) -> bool, now: Timestamp) -> Needs {
+        let mut needs = Needs::new();
+        let all = self.all_latest(now).flat_map(|(_, report)| &report.workloads);
+        for one in all.filter(|one| is_wanted(&one.workload)) {
+            for (container, recommended) in &one.containers {
+                let largest = needs.entry((one.workload.clone(), container.clone())).or_default();
+                *largest = largest.max(*recommended);
+            }
+        }
+        needs
     }
 
     pub fn of_node(&self, node: &str) -> impl Iterator<Item = &Point> {

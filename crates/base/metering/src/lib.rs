@@ -13,7 +13,7 @@ pub mod promql;
 mod space;
 
 pub use estimate::{Estimate, Recommendation};
-pub use history::{Adapted, FRESH_MS, History, Point};
+pub use history::{Adapted, FRESH_MS, History, Needs, Point};
 pub use page::Page;
 pub use space::{ClaimUsage, Space, Trend};
 

@@ -5,7 +5,7 @@
 
 use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
-use metering::Recommendation;
+use metering::{History, Recommendation};
 use objects::kinds::pod::{is_sidecar, qos_class};
 use objects::kinds::pod_resources::{restarts_for, validate_resize};
 use objects::kinds::{items_mut, limit_range, quota};
@@ -13,7 +13,7 @@ use objects::needs::{Side, amounts};
 use objects::resources::LISTS;
 use objects::sizing::{AUTO_RESIZE, Policy};
 use objects::views::{Container, Pod};
-use objects::{FieldErrors, Key, Record, Status, Value, ValueExt, registry};
+use objects::{FieldErrors, Key, Record, Status, Timestamp, Value, ValueExt, registry};
 use state::{Event, Txn, View};
 use std::collections::BTreeMap;
 
@@ -41,6 +41,18 @@ pub(crate) fn may_have_policy(pod: &Record) -> bool {
 fn if_opted_in(event: &Event, _: &View) -> Vec<Key> {
     let has = |pod: &Option<std::sync::Arc<Record>>| pod.as_deref().is_some_and(may_have_policy);
     Vec::from_iter(has(&event.new).then(|| event.key.clone()))
+}
+
+/// By container name. A young pod has not yet seen the peaks of the pods that it has replaced.
+fn recommended(pod: Pod, usage: &History, now: Timestamp) -> BTreeMap<String, Recommendation> {
+    let report = usage.latest(pod.spec().node_name(), now);
+    let Some(own) = report.and_then(|(report, _)| report.recommendations.get(pod.metadata().uid())) else {
+        return BTreeMap::new();
+    };
+    let workload = objects::workload_name::of(pod);
+    let needs = usage.needs(|other| *other == workload, now);
+    let earlier = |name: &String| needs.get(&(workload.clone(), name.clone())).copied();
+    own.iter().map(|(name, own)| (name.clone(), own.with_predecessors(earlier(name)))).collect()
 }
 
 /// Changes the requests of a pod, and returns the changes in words. In a Guaranteed pod, the limits change with them.
@@ -102,12 +114,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut pod = record.value();
     let Some(policy) = Policy::of(&pod) else { return plan };
     plan.wake_after(PERIOD_MS);
-    let recommended = {
-        let usage = context.facts.usage.read();
-        let report = usage.latest(Pod::of(&pod).spec().node_name(), context.now);
-        report.and_then(|(report, _)| report.recommendations.get(record.header.uid.as_str()).cloned())
-    };
-    let changes = resize(&mut pod, &policy, &recommended.unwrap_or_default());
+    let recommended = recommended(Pod::of(&pod), &context.facts.usage.read(), context.now);
+    let changes = resize(&mut pod, &policy, &recommended);
     if changes.is_empty() {
         return plan;
     }
@@ -149,6 +157,22 @@ mod tests {
         };
         assert_eq!([cpu(300, 60), cpu(10, 60), cpu(5_000, 60)], ["300m", "100m", "1"]);
         assert_eq!([cpu(540, 60), cpu(300, 59)], ["500m", "500m"]);
+    }
+
+    #[test]
+    fn a_new_pod_is_not_shrunk_below_what_its_workload_has_needed() {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "controller": true});
+        let pod = json!({"metadata": {"namespace": "shop", "uid": "u", "ownerReferences": [owner]}, "spec": {"nodeName": "new"}});
+        let of_container = |memory, observed_s| {
+            BTreeMap::from([("c".to_string(), Recommendation { cpu_milli: 10, memory, observed_s })])
+        };
+        let workload = objects::workload_name::of(Pod::of(&pod));
+        let workloads = vec![metering::WorkloadRecommendation { workload, containers: of_container(900, 86_400) }];
+        let recommendations = [("u".into(), of_container(100, 3_600))].into();
+        let mut usage = History::default();
+        usage.record("old", metering::Report { sequence: 1, workloads, ..Default::default() }, Timestamp(0));
+        usage.record("new", metering::Report { sequence: 1, recommendations, ..Default::default() }, Timestamp(0));
+        assert_eq!(recommended(Pod::of(&pod), &usage, Timestamp(0)), of_container(900, 86_400));
     }
 
     #[test]
