@@ -160,15 +160,19 @@ impl Mirrors {
             let (health, used) = (watch::Sender::new(None), Mutex::new(Instant::now()));
             let mirror = Arc::new(Mirror { kind: kind.clone(), rows: Mutex::default(), health, used });
             let (kept, all, access) = (mirror.clone(), self.all.clone(), self.access.clone());
-            // The futures of `Client::call` cannot move between threads.
-            let runtime = tokio::runtime::Handle::current();
+            // The futures of `Client::call` cannot move between threads. The thread has its own runtime, because a timer
+            // of the server's would panic when that shuts down.
             std::thread::spawn(move || {
-                runtime.block_on(async {
+                let follow = async {
                     tokio::select! {
                         () = kept.keep(&access) => {}
                         () = kept.until_idle() => {}
                     }
-                });
+                };
+                match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                    Ok(runtime) => runtime.block_on(follow),
+                    Err(error) => drop(kept.health.send_replace(Some(Err(tonic::Status::from(error).into())))),
+                }
                 all.lock().remove(&kept.kind);
             });
             mirror
