@@ -84,6 +84,7 @@ fn the_last_master_reports_the_lost_quorum(cluster: &Cluster, webhook: &Webhook)
     assert_eq!(output.status.code(), Some(1));
     assert_contains(&String::from_utf8_lossy(&output.stdout), "master-1 cannot reach master-2, master-3");
     assert!(cluster.ok(&["status"]).starts_with("THIS LIST IS NOT CURRENT"));
+    assert_contains(&cluster.kubectl(&["get", "--raw", "/metrics"], ""), "reason=\"NoQuorum\"");
     cluster.dev_each("start", &["master-2", "master-3"]);
     eventually("its end", || has("ended"));
 }

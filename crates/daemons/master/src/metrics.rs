@@ -124,16 +124,26 @@ fn add_problems(view: &View, scrape: &mut Scrape) {
     let mut all = stdx::fair::FairQueue::default();
     let open = view.list(registry::PROBLEM, "", None).map(|record| problems::stored(record));
     open.filter(|problem| !problem.is_copy).for_each(|problem| all.push(&problem.metadata.namespace.clone(), problem));
-    for problem in std::iter::from_fn(|| all.pop()).take(PROBLEMS_MAX) {
-        let severity = problem.severity.as_str().to_lowercase();
-        let labels = [
-            ("namespace", problem.metadata.namespace.as_str()),
-            ("problem", &problem.metadata.name),
-            ("reason", &problem.reason),
-            ("severity", &severity),
-            ("silenced", if problem.silenced_until.is_some() { "true" } else { "false" }),
-        ];
-        scrape.add("balsa_problem", "An open problem. `balsa problems` has its cause.", &labels, 1.0);
+    std::iter::from_fn(|| all.pop()).take(PROBLEMS_MAX).for_each(|problem| add_problem(&problem, scrape));
+}
+
+fn add_problem(problem: &objects::problem::Problem, scrape: &mut Scrape) {
+    let severity = problem.severity.as_str().to_lowercase();
+    let labels = [
+        ("namespace", problem.metadata.namespace.as_str()),
+        ("problem", &problem.metadata.name),
+        ("reason", &problem.reason),
+        ("severity", &severity),
+        ("silenced", if problem.silenced_until.is_some() { "true" } else { "false" }),
+    ];
+    scrape.add("balsa_problem", "An open problem. `balsa problems` has its cause.", &labels, 1.0);
+}
+
+/// No leader can store a lost quorum. An election does not count as one.
+fn add_lost_quorum(front: &Front, scrape: &mut Scrape) {
+    let outage = front.services.blind_spot.get().and_then(|look| look()?.problem);
+    if let Some(problem) = outage.filter(|problem| front.now().since_ms(problem.since.0) >= problems::outage::HOLD_MS) {
+        add_problem(&problem, scrape);
     }
 }
 
@@ -193,6 +203,7 @@ pub(crate) fn scrape(
         add_cluster(&node.store().view(), &mut scrape);
         add_problems(&node.store().view(), &mut scrape);
     }
+    add_lost_quorum(front, &mut scrape);
     scrape.add("balsa_worker_sessions", "Workers that are connected to this master.", &[], hub.n_sessions() as f64);
     if let Ok(disk) = nix::sys::statvfs::statvfs(&dir.0) {
         scrape.add(
