@@ -215,6 +215,20 @@ pub fn diagnose(pod: Pod, events: &[Event]) -> Diagnosis {
     }
 }
 
+/// A signal is usually that of a shutdown.
+fn is_error(exit: ContainerStateTerminated) -> bool {
+    ![Some(0), Some(137), Some(143)].contains(&exit.exit_code())
+}
+
+/// The crash of a container that runs again, but is not ready yet.
+pub(crate) fn last_crash(pod: Pod, events: &[Event]) -> Option<Fault> {
+    statuses(pod).filter(|one| one.ready() != Some(true) && one.state().running().is_set()).find_map(|status| {
+        let exit = status.last_state().terminated().present().filter(is_known)?;
+        let fault = of_exit(status.name(), exit, events);
+        (fault.reason == Reason::OutOfMemory || is_error(exit)).then_some(fault)
+    })
+}
+
 fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now: Timestamp) -> Option<Fault> {
     let n_restarts = status.restart_count().filter(|n| *n >= 2)?;
     let exit = status.last_state().terminated().present().filter(is_known)?;
@@ -225,8 +239,7 @@ fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now
         return (running_ms < ran_ms + 5_000).then_some(fault);
     }
     let is_of_memory = fault.reason == Reason::OutOfMemory;
-    // A signal is usually that of a shutdown.
-    let is_crash = is_of_memory || (n_restarts >= 3 && ![Some(0), Some(137), Some(143)].contains(&exit.exit_code()));
+    let is_crash = is_of_memory || (n_restarts >= 3 && is_error(exit));
     let is_frequent = now.since_ms(created) / n_restarts < RECURRENCE_MAX_MS;
     let is_recent = running_ms < ran_ms.saturating_mul(3).clamp(5 * MINUTE_MS, 24 * HOUR_MS);
     let reason = if is_of_memory { Reason::OutOfMemory } else { Reason::KeepsCrashing };

@@ -167,8 +167,7 @@ fn trouble(record: &Record, start_ms: i64, context: &Context) -> Option<Trouble>
     {
         return new(fault, vec![claim], Standing::OnlySymptom);
     }
-    let roots = roots(record, fault.reason, context);
-    new(fault, roots, Standing::Independent)
+    Some(Trouble::of(record, fault, context))
 }
 
 /// A fault of the pod itself comes before one that its node explains, so that a dead node hides nothing.
@@ -190,8 +189,15 @@ pub(super) fn worst<'a>(
 pub(super) fn relapsing<'a>(mut pods: impl Iterator<Item = &'a Record>, context: &Context) -> Option<Trouble> {
     pods.find_map(|record| {
         let fault = pod::relapse(record.view(), || events::of(record, context.view), context.now)?;
-        let roots = roots(record, fault.reason, context);
-        Some(Trouble { pod: record.key.clone(), fault, roots, standing: Standing::Independent })
+        Some(Trouble::of(record, fault, context))
+    })
+}
+
+/// The first pod that has crashed, and has not become ready again.
+pub(super) fn recovering<'a>(pods: impl Iterator<Item = &'a Record>, context: &Context) -> Option<Trouble> {
+    pods.take(DIAGNOSED_MAX).find_map(|record| {
+        let fault = pod::last_crash(record.view(), &events::of(record, context.view))?;
+        Some(Trouble::of(record, fault, context))
     })
 }
 
@@ -202,12 +208,16 @@ pub(super) fn logs(workload: &Key) -> String {
 }
 
 impl Trouble {
+    fn of(record: &Record, fault: Fault, context: &Context) -> Trouble {
+        let roots = roots(record, fault.reason, context);
+        Trouble { pod: record.key.clone(), fault, roots, standing: Standing::Independent }
+    }
+
     pub(super) fn of_failed(record: &Record, context: &Context) -> Option<Trouble> {
         let Diagnosis::Faulty(fault) = pod::diagnose(record.view(), &events::of(record, context.view)) else {
             return None;
         };
-        let roots = roots(record, fault.reason, context);
-        Some(Trouble { pod: record.key.clone(), fault, roots, standing: Standing::Independent })
+        Some(Trouble::of(record, fault, context))
     }
 
     fn remedy(&self, workload: &Key) -> String {

@@ -8,6 +8,7 @@ use crate::{events, subjects};
 use objects::problem::Severity;
 use objects::views::{Pod, Workload};
 use objects::{Record, registry};
+use std::collections::BTreeSet;
 
 /// So many evictions within the window recur.
 const EVICTIONS_MIN: usize = 3;
@@ -53,14 +54,21 @@ fn rollout(record: &Record, context: &Context) -> Option<Finding> {
     conditions.is_false("Progressing").then_some(stuck)
 }
 
-/// Its pods are replaced, so that each eviction alone has ended well.
+/// Its pods are replaced, so that each eviction alone has ended well. Those of an earlier template do not count.
 fn evictions(record: &Record, all: &[&Record], context: &Context) -> Option<Finding> {
+    let controller = |pod: &Record| pod.header.controller().map(|owner| owner.uid.clone());
+    let has_failed = |pod: &&Record| pod.header.phase.as_deref() == Some("Failed");
+    let failed = Vec::from_iter(all.iter().copied().filter(has_failed));
+    if failed.len() < EVICTIONS_MIN {
+        return None;
+    }
+    let in_use = BTreeSet::from_iter(all.iter().filter(|pod| pods::is_active(pod)).map(|pod| controller(pod)));
     let is_recent_eviction = |pod: &&Record| {
-        pod.header.phase.as_deref() == Some("Failed")
+        in_use.contains(&controller(pod))
             && context.age_ms(pod) < EVICTIONS_WINDOW_MS
             && pod.view::<Pod>().status().reason() == "Evicted"
     };
-    let evicted = all.iter().copied().filter(is_recent_eviction).nth(EVICTIONS_MIN - 1)?;
+    let evicted = failed.into_iter().filter(is_recent_eviction).nth(EVICTIONS_MIN - 1)?;
     Some(Trouble::of_failed(evicted, context)?.finding(&record.key, "keeps being evicted"))
 }
 
@@ -78,7 +86,10 @@ fn shortfall(record: &Record, all: &[&Record], n_wanted: usize, n_ready: usize, 
         _ if n_ready < n_wanted => "lacks ready pods",
         _ => "has new pods that do not work",
     };
-    let trouble = pods::worst(all.iter().copied().filter(matters), start_ms, |_| true, context);
+    let mut trouble = pods::worst(all.iter().copied().filter(matters), start_ms, |_| true, context);
+    if trouble.is_none() && n_ready == 0 {
+        trouble = pods::recovering(all.iter().copied().filter(|pod| pods::is_active(pod)), context);
+    }
     trouble.map(|trouble| trouble.finding(&record.key, predicate))
 }
 

@@ -37,6 +37,22 @@ fn what_is_planned_or_has_ended_well_is_no_alarm() {
 }
 
 #[test]
+fn a_new_template_ends_the_evictions_of_the_old_one() {
+    let owner = |kind, name| {
+        format!("ownerReferences: [{{apiVersion: apps/v1, kind: {kind}, name: {name}, uid: {name}, controller: true}}]")
+    };
+    let old = owner("ReplicaSet", "web-a");
+    let evicted =
+        |i| format!("Pod web-{i} {{metadata: {{{old}}}, status: {{phase: Failed, reason: Evicted, message: full}}}}\n");
+    let mut world = broken(&String::from_iter((2..5).map(evicted)));
+    assert_eq!(world.names(), ["shop/deployment.web Evicted"]);
+    world.change(&format!("ReplicaSet web-b {{metadata: {{{}}}}}", owner("Deployment", "web")));
+    world.change(&format!("Pod web-1 {{metadata: {{{}}}}}", owner("ReplicaSet", "web-b")));
+    world.run(15);
+    assert_eq!(world.names(), [""; 0]);
+}
+
+#[test]
 fn a_short_fault_leaves_nothing() {
     let mut world = World::new();
     world.change(NODE_DOWN);
