@@ -14,12 +14,15 @@ pub(crate) fn key(open: &Problem, namespace: &str) -> Key {
 
 /// Creates the PastProblem of an open problem.
 pub fn record(open: &Problem, namespace: &str, ended: Timestamp) -> Op {
-    let key = key(open, namespace);
+    Op::Create { key: key(open, namespace), object: record::encode(&past(open, namespace, ended).to_object()) }
+}
+
+pub(crate) fn past(open: &Problem, namespace: &str, ended: Timestamp) -> Problem {
     let mut past = Problem { ended: Some(Time(ended).max(open.since)), silenced_until: None, ..open.clone() };
     past.metadata.namespace = namespace.into();
-    past.metadata.name = key.name.to_string();
+    past.metadata.name = key(open, namespace).name.to_string();
     past.metadata.creation_timestamp = Time(ended);
-    Op::Create { key, object: record::encode(&past.to_object()) }
+    past
 }
 
 /// The deletions of the PastProblems that are too old or too many.

@@ -10,12 +10,13 @@ pub use formats::request;
 pub use pacing::Pacer;
 pub use receiver::{Format, Receiver, keys};
 
-use crate::stored;
+use crate::{history, stored};
 use objects::problem::{CLUSTER_NAMESPACE, Problem, Severity};
 use objects::views::ConfigMap;
 use objects::{Key, Record, Timestamp, json, record, registry};
 use serde::{Deserialize, Serialize};
 use state::{Op, View};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The name of a receiver's Secret is this and the receiver's name.
@@ -64,9 +65,17 @@ fn is_audible(problem: &Problem) -> bool {
     problem.announcement > 0 && problem.silenced_until.is_none() && problem.severity > Severity::Notice
 }
 
-/// The open problems that have been announced, and are not silenced. Alertmanager needs them repeated.
-pub fn firing(view: &View) -> Vec<Arc<Problem>> {
-    view.list(registry::PROBLEM, "", None).map(|record| stored(record)).filter(|one| is_audible(one)).collect()
+/// The message for Alertmanager, which needs all open alerts repeated. `earlier` are those that it got last.
+///
+/// It identifies an alert by its labels, so a problem whose reason or severity has changed must end its earlier alert.
+pub fn as_alerts(news: &Message, earlier: &[Arc<Problem>], view: &View, now: Timestamp) -> Message {
+    let open = view.list(registry::PROBLEM, "", None).map(|record| stored(record));
+    let opened = Vec::from_iter(open.filter(|one| is_audible(one)));
+    let labels = |one: &Arc<Problem>| (one.metadata.uid.clone(), one.reason.clone(), one.severity);
+    let current = BTreeSet::from_iter(opened.iter().chain(&news.ended).map(labels));
+    let replaced = earlier.iter().filter(|one| !current.contains(&labels(one)));
+    let replaced = replaced.map(|one| Arc::new(history::past(one, &one.metadata.namespace, now)));
+    Message { opened, ended: news.ended.iter().cloned().chain(replaced).collect(), is_test: false }
 }
 
 impl Progress {

@@ -26,7 +26,7 @@ fn message(changes: &str) -> Message {
     let mut world = World::new();
     world.change(changes);
     world.run(30);
-    Message { opened: firing(&world.view()), ..Message::default() }
+    as_alerts(&Message::default(), &[], &world.view(), world.now)
 }
 
 fn text(url: &str, format: &str, message: &Message) -> String {
@@ -49,6 +49,24 @@ fn a_problem_is_sent_once_when_it_opens_and_once_when_it_ends() {
     world.change(include_str!("../../test_data/healthy.txt"));
     world.run(30);
     assert_eq!([send(&mut world), send(&mut world)], ["+ -node.a", "+ -"]);
+}
+
+#[test]
+fn an_alert_ends_when_its_labels_change() {
+    let mut world = World::new();
+    world.change(CRASH);
+    world.run(30);
+    let mut earlier = Vec::new();
+    let mut alerts = |world: &World| {
+        let message = as_alerts(&Message::default(), &earlier, &world.view(), world.now);
+        let describe = |one: &Arc<Problem>| format!("{} {} {}", one.open_name(), one.reason, one.ended.is_some());
+        earlier = message.opened.clone();
+        Vec::from_iter(message.problems().map(describe))
+    };
+    assert_eq!([alerts(&world), alerts(&world)], [["deployment.web CrashLoop false"]; 2]);
+    world.change(&CRASH.replace("exitCode: 3", "exitCode: 137, reason: OOMKilled"));
+    world.run(10);
+    assert_eq!(alerts(&world), ["deployment.web OutOfMemory false", "deployment.web CrashLoop true"]);
 }
 
 #[test]

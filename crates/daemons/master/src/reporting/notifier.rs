@@ -2,6 +2,7 @@
 
 use super::Reporter;
 use front::Front;
+use objects::problem::Problem;
 use objects::{Key, registry};
 use problems::notifications::{self, Format, Message, Pacer, Progress, Receiver};
 use state::{LeaderId, Txn};
@@ -62,6 +63,8 @@ struct Delivery {
     pacer: Pacer,
     /// It is ahead of the stored one while that cannot be written.
     progress: Progress,
+    /// The open problems of the last message that was accepted.
+    last_opened: Vec<Arc<Problem>>,
 }
 
 impl Delivery {
@@ -80,15 +83,16 @@ impl Delivery {
         if !self.pacer.is_due(&message, receiver.format.repeat_ms(), self.elapsed_ms()) {
             return None;
         }
-        let mut complete = message.clone();
-        if receiver.format == Format::Alertmanager {
-            complete.opened = notifications::firing(&view);
-        }
+        let complete = match receiver.format {
+            Format::Alertmanager => notifications::as_alerts(&message, &self.last_opened, &view, self.front.now()),
+            _ => message.clone(),
+        };
         drop(view);
         match send(&self.front, &receiver, &complete).await {
             Ok(()) => {
                 self.pacer.succeeded(&message, self.elapsed_ms());
                 self.progress = after;
+                self.last_opened = complete.opened;
             }
             Err(failure) => {
                 self.pacer.failed(failure.retry_after_s, self.elapsed_ms());
@@ -134,8 +138,15 @@ async fn lead(front: &Front, leader: LeaderId) {
                 let progress = Progress::of(secret, &view);
                 let secret = secret.key.clone();
                 let pacer = Pacer::default();
-                let delivery =
-                    Delivery { front: front.clone(), leader, secret, started: Instant::now(), pacer, progress };
+                let delivery = Delivery {
+                    front: front.clone(),
+                    leader,
+                    secret,
+                    started: Instant::now(),
+                    pacer,
+                    progress,
+                    last_opened: Vec::new(),
+                };
                 AbortOnDropHandle::new(tokio::spawn(front::contained(delivery.keep())))
             };
             let running = earlier.remove(&secret.header.uid).filter(|task: &AbortOnDropHandle<()>| !task.is_finished());
