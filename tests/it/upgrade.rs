@@ -66,6 +66,7 @@ fn a_cluster_upgrades_under_load_and_rolls_back_before_finish_exclusive() {
         jobs.complete();
     });
     restore(cluster, &backup);
+    crate::problems::assert_quiet(cluster);
 }
 
 #[test]

@@ -18,10 +18,23 @@ impl Cluster {
     }
 }
 
+fn worse_than_notices(cluster: &Cluster, flags: &[&str]) -> Vec<Value> {
+    let output = cluster.run(&[&["problems", "-o", "json"], flags].concat());
+    let list: Value = serde_json::from_slice(&output.stdout).unwrap();
+    list["problems"].as_array().unwrap().iter().filter(|one| one["severity"] != "Notice").cloned().collect()
+}
+
 /// The open problems that are worse than a notice.
 pub(crate) fn alarms(cluster: &Cluster) -> Vec<Value> {
-    let list: Value = serde_json::from_slice(&cluster.run(&["problems", "-o", "json"]).stdout).unwrap();
-    list["problems"].as_array().unwrap().iter().filter(|one| one["severity"] != "Notice").cloned().collect()
+    worse_than_notices(cluster, &[])
+}
+
+/// The cluster has never had a warning. This host's own disk does not count.
+#[track_caller]
+pub(crate) fn assert_quiet(cluster: &Cluster) {
+    let mut all = worse_than_notices(cluster, &["--since", "1d"]);
+    all.retain(|one| one["reason"] != "DiskFilling");
+    assert!(all.is_empty(), "{:#}", json!(all));
 }
 
 /// Waits until nothing is left. Some problems open after a minute, and a scheduled task first waits for its run.

@@ -60,6 +60,7 @@ fn patch_under_load(test: &str, flags: &str) -> Option<String> {
     println!("{} acknowledged rows, and {} requests", rows.len(), requests.len());
     assert!(requests.len() > 100);
     assert_empty(Vec::from_iter(requests.iter().filter(|result| result.is_err())));
+    crate::problems::assert_quiet(&cluster);
 
     drain_and_resume_one_host(&cluster);
     Some(node_of(&cluster, CLAIM))
