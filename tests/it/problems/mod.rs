@@ -1,7 +1,8 @@
 //! Problems and their messages on a cluster with real containers.
 
 mod breakages;
-pub(crate) mod receivers;
+pub(crate) mod operator;
+mod receivers;
 
 use crate::cluster::{Cluster, wanted};
 use crate::workloads::template;

@@ -12,7 +12,7 @@ pub const RESOLUTION_MAX_US: u64 = 60 * SECOND_US;
 /// A new receiver first gets the problems that the cluster had before.
 const EARLIER_PROBLEMS_US: u64 = 10 * SECOND_US;
 /// The first two count failures over ten minutes, so they outlast a repair. The third is about this host's own disk.
-const UNJUDGED: [&str; 3] = ["NodeFlapping", "LeaderFlapping", "DiskFilling"];
+pub const UNJUDGED: [&str; 3] = ["NodeFlapping", "LeaderFlapping", "DiskFilling"];
 
 /// A problem, with the times of its messages.
 #[derive(Debug)]

@@ -4,8 +4,9 @@ use super::{REGISTRY_PORT, start_registry, write_project, write_stock_image};
 use crate::cluster::{Cluster, binary};
 use crate::images::{address, page, reconfigure, run};
 use crate::monitoring::Running;
+use crate::problems::operator::{Operator, REPORT_MAX};
 use crate::workloads::cluster;
-use generators::edits::{Entrance, Event, Outcome, Project, Run, World};
+use generators::edits::{Entrance, Event, Messages, Outcome, Project, Run, World};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +16,14 @@ use std::time::{Duration, Instant};
 use testkit::eventually;
 
 const KINDS: &str = "ingresses,services,deployments,daemonsets,jobs,cronjobs,networkpolicies,persistentvolumeclaims";
+/// A new version that runs, but is not ready, is within the deadline of its rollout for this long.
+const START_MAX: Duration = Duration::from_secs(120);
 
 pub(super) struct OnCluster {
     _registry: Running,
     registry_name: String,
     cluster: Cluster,
+    operator: Operator,
     dir: tempfile::TempDir,
     has_pool: bool,
     n_requests: usize,
@@ -67,7 +71,8 @@ impl OnCluster {
             let patch = r#"{"data": {"loadBalancerPool": null}}"#;
             cluster.kubectl(&["-n", "kube-system", "patch", "configmap", "balsa-network", "-p", patch], "");
         }
-        Some(OnCluster { _registry: registry, registry_name: name, cluster, dir, has_pool, n_requests: 0 })
+        let operator = Operator::of(&cluster);
+        Some(OnCluster { _registry: registry, registry_name: name, cluster, operator, dir, has_pool, n_requests: 0 })
     }
 
     fn items(&self, project: &str, kinds: &str) -> Vec<Value> {
@@ -132,6 +137,20 @@ fn request(address: &str, entrance: &Entrance) -> Option<String> {
     match entrance {
         Entrance::Host(host) => page(address, 80, host),
         Entrance::Port(port) => page(address, *port, address),
+    }
+}
+
+impl Messages for Operator {
+    fn n_problems(&self) -> usize {
+        self.sent().len()
+    }
+
+    fn is_reported(&self, project: &str) -> bool {
+        self.is_told_within(START_MAX + REPORT_MAX, |problem| problem.metadata.namespace == project)
+    }
+
+    fn unresolved_except(&self, except: &[&str]) -> Vec<String> {
+        self.unresolved(|problem| !except.contains(&problem.metadata.namespace.as_str()))
     }
 }
 
@@ -239,6 +258,10 @@ impl World for OnCluster {
             }
         }
         self.wait_for_services();
+    }
+
+    fn messages(&self) -> Option<&dyn Messages> {
+        Some(&self.operator)
     }
 
     fn running(&mut self, project: &str) -> BTreeSet<String> {

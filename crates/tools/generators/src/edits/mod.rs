@@ -11,4 +11,4 @@ mod world;
 
 pub use project::{Entrance, Fault, Project, Role, STOCK_TAGS, Service, write_image};
 pub use sequence::Sequence;
-pub use world::{Event, Outcome, Run, Setting, World};
+pub use world::{Event, Messages, Outcome, Run, Setting, World};

@@ -3,7 +3,7 @@
 use crate::edits::edit::Editor;
 use crate::edits::project::{Role, STOCK_TAGS};
 use crate::edits::tracked::{Pages, Tracked, require};
-use crate::edits::world::{Event, Outcome, Run, Setting, World};
+use crate::edits::world::{Event, Messages, Outcome, Run, Setting, World};
 use std::collections::{BTreeMap, BTreeSet};
 use stdx::Rng;
 
@@ -13,6 +13,9 @@ pub struct Sequence {
     /// What was done so far.
     pub log: Vec<String>,
     pub n_deploys: usize,
+    /// Since the last check of the messages, the sequence has done something that may cause one.
+    has_harmed: bool,
+    n_messages: usize,
 }
 
 /// Every object that has changed is named.
@@ -48,7 +51,14 @@ impl Sequence {
                 is_damaged: false,
             }
         });
-        let mut sequence = Sequence { editor, projects, log: vec![format!("seed {seed}")], n_deploys: 0 };
+        let mut sequence = Sequence {
+            editor,
+            projects,
+            log: vec![format!("seed {seed}")],
+            n_deploys: 0,
+            has_harmed: false,
+            n_messages: 0,
+        };
         (0..2).try_for_each(|index| sequence.deploy(index, world, false)).map_err(|why| sequence.describe(&why))?;
         Ok(sequence)
     }
@@ -119,6 +129,7 @@ impl Sequence {
         let watched = if setting.is_docker { Vec::new() } else { tracked.stateless(&before) };
         let mut run = Run { flags, is_broken, killed_at: None, watched };
         self.n_deploys += 1;
+        self.has_harmed |= is_broken || is_interrupted;
         if is_interrupted {
             run.killed_at = Some(self.editor.rng.below(100));
             let outcome = self.run(index, world, &run);
@@ -165,6 +176,7 @@ impl Sequence {
         });
         let event = self.editor.pick(events).expect("a project has a server");
         self.log.push(format!("{}: {event:?}", tracked.name()));
+        self.has_harmed |= !matches!(event, Event::Move(_));
         world.disturb(tracked.name(), &event);
         let after = self.projects.each_ref().map(|one| one.pages(world, setting));
         require!(after == before, "the pages are {after:?}, and not {before:?} as before");
@@ -258,6 +270,25 @@ impl Sequence {
         Ok(())
     }
 
+    /// A broken version that stays is reported. All other problems end, and ordinary work causes none.
+    fn check_messages(&mut self, messages: &dyn Messages, were_damaged: [bool; 2]) -> Result<(), String> {
+        for (tracked, was_damaged) in self.projects.iter().zip(were_damaged) {
+            let name = tracked.name();
+            require!(
+                was_damaged || !tracked.is_damaged || messages.is_reported(name),
+                "{name} broke without a message"
+            );
+        }
+        let damaged = Vec::from_iter(self.projects.iter().filter(|one| one.is_damaged));
+        let unresolved = messages.unresolved_except(&Vec::from_iter(damaged.iter().map(|one| one.name())));
+        require!(unresolved.is_empty(), "these problems have not ended: {unresolved:?}");
+        let n_messages = messages.n_problems();
+        require!(self.has_harmed || n_messages == self.n_messages, "ordinary work has caused a message");
+        self.n_messages = n_messages;
+        self.has_harmed = !damaged.is_empty();
+        Ok(())
+    }
+
     fn try_step(&mut self, world: &mut dyn World) -> Result<(), String> {
         let index = usize::from(self.editor.rng.chance(1, 4));
         if self.editor.setting.is_docker {
@@ -277,6 +308,9 @@ impl Sequence {
 
     /// Changes one project, and checks both. The error has the sequence so far.
     pub fn step(&mut self, world: &mut dyn World) -> Result<(), String> {
-        self.try_step(world).map_err(|why| self.describe(&why))
+        let were_damaged = self.projects.each_ref().map(|one| one.is_damaged);
+        self.try_step(world).map_err(|why| self.describe(&why))?;
+        let Some(messages) = world.messages() else { return Ok(()) };
+        self.check_messages(messages, were_damaged).map_err(|why| self.describe(&why))
     }
 }

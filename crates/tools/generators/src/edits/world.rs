@@ -41,6 +41,15 @@ pub enum Event {
     LostHost(String),
 }
 
+/// What the operator has been sent.
+pub trait Messages {
+    fn n_problems(&self) -> usize;
+    /// Waits for a problem of the project.
+    fn is_reported(&self, project: &str) -> bool;
+    /// Waits for the end of the problems that are not those of the projects `except`, and returns the rest.
+    fn unresolved_except(&self, except: &[&str]) -> Vec<String>;
+}
+
 /// A service is named as its file writes it.
 pub trait World {
     /// Writes the project's files.
@@ -61,6 +70,10 @@ pub trait World {
     fn roll_back(&mut self, project: &str) -> Outcome;
     /// Returns when the cluster has dealt with it.
     fn disturb(&mut self, project: &str, event: &Event);
+    /// `None` if this world sends no notifications.
+    fn messages(&self) -> Option<&dyn Messages> {
+        None
+    }
     /// The services that have a running container.
     fn running(&mut self, project: &str) -> BTreeSet<String>;
     /// For each object, as `KIND NAMESPACE/NAME`: a text that changes with it.
