@@ -2,8 +2,10 @@
 
 use super::visitors;
 use crate::network::lab::{Family, Lab};
+use crate::problems::operator;
 use nix::sys::signal::{Signal, kill};
-use std::time::Duration;
+use objects::problem::Problem;
+use std::time::{Duration, Instant};
 use stdx::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -68,14 +70,26 @@ impl Event {
         matches!(self.kind, Kind::Cut | Kind::LinkDown | Kind::RecreateLink | Kind::Boot | Kind::FlushWithoutWorker)
     }
 
+    /// The worker itself restores its rules and restarts containerd.
+    pub(super) fn needs_a_repair(self) -> bool {
+        !matches!(self.kind, Kind::FlushRules | Kind::KillRuntime)
+    }
+
+    pub(super) fn is_named_by(self, problem: &Problem) -> bool {
+        ["worker", "master"].iter().any(|role| {
+            let member = format!("{role}-{}", self.host);
+            operator::names(problem, &member) || problem.summary.contains(&member)
+        })
+    }
+
     fn signal_runtime(self, lab: &Lab, signal: Signal) {
         let data = member::files::DataDir(lab.cluster.dir.join(format!("nodes/worker-{}/data", self.host)));
         let containerd = runtime::process_id::ProcessId::read(&data.run_dir().unwrap().join("containerd.pid")).unwrap();
         kill(nix::unistd::Pid::from_raw(containerd.pid), signal).unwrap();
     }
 
-    /// Returns when the event is over, and all members run again.
-    pub(super) fn happen(self, lab: &Lab) {
+    /// Returns when the event is over, and all members run again. `meanwhile` runs while it lasts.
+    pub(super) fn happen<T>(self, lab: &Lab, meanwhile: impl FnOnce() -> T) -> T {
         let (worker, master) = (format!("worker-{}", self.host), format!("master-{}", self.host));
         let dev = |words: &[&str]| drop(lab.cluster.dev(words));
         let shell = |script: &str| drop(lab.shell(&master, script));
@@ -113,7 +127,9 @@ impl Event {
                 self.signal_runtime(lab, Signal::SIGKILL);
             }),
         }
-        std::thread::sleep(self.length);
+        let end = Instant::now() + self.length;
+        let seen = meanwhile();
+        std::thread::sleep(end.saturating_duration_since(Instant::now()));
         // The kernel has removed the route with the link, and a network manager would restore it.
         let link_up = format!("ip link set eth0 up; ip route add default via {}", lab.outside_ip(Family::V4));
         match self.kind {
@@ -135,5 +151,6 @@ impl Event {
             Kind::KillDuringStarts => visitors::delete_starters(lab),
             _ => {}
         }
+        seen
     }
 }

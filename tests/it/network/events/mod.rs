@@ -9,8 +9,10 @@ mod zoo;
 use super::lab::{Family, Lab, is_ready, items};
 use super::probe::{Client, get};
 use crate::cluster::{Cluster, wanted};
+use crate::problems::operator::{self, Operator, REPORT_MAX};
 use chaos_run::census;
 use happen::{Event, Kind};
+use objects::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -47,6 +49,7 @@ struct Run<'a> {
     /// See `zoo::create`.
     ports: [u16; 2],
     is_over: AtomicBool,
+    operator: Operator,
 }
 
 impl Run<'_> {
@@ -101,6 +104,22 @@ impl Run<'_> {
         })
     }
 
+    /// Waits for a message about an event that has just taken effect. One host cannot report its own absence.
+    fn watch_messages(&self, event: Event) -> Option<String> {
+        let is_due = event.length > REPORT_MAX && event.needs_a_repair() && self.lab.workers.len() > 1;
+        (is_due && !self.operator.is_told_within(REPORT_MAX, |problem| event.is_named_by(problem)))
+            .then(|| "no message has named the host within 30 s".into())
+    }
+
+    /// The messages since the first `n_earlier` that blame something else, and the problems that do not end.
+    fn false_alarms(&self, event: Event, n_earlier: usize) -> Vec<String> {
+        let unresolved = self.operator.unresolved(|_| true).into_iter().map(|one| format!("it has not ended: {one}"));
+        let sent = self.operator.sent().split_off(n_earlier);
+        let is_lost_pod = |problem: &Problem| zoo::MORTAL.contains(&problem.object.name.as_str());
+        let others = sent.iter().filter(|problem| !event.is_named_by(problem) && !is_lost_pod(problem));
+        unresolved.chain(others.map(|one| format!("it does not name the cause: {}", operator::describe(one)))).collect()
+    }
+
     fn wait_until_complete(&self, is_wanted: impl Fn(&str) -> bool) {
         eventually("the applications", || {
             let pods = self.lab.cluster.json(&["get", "pods"]);
@@ -139,11 +158,11 @@ impl Run<'_> {
                     watchers.extend(entry.map(watch));
                 }
             }
-            let happened = scope.spawn(|| event.happen(lab)).join();
+            let happened = scope.spawn(|| event.happen(lab, || self.watch_messages(event))).join();
             std::thread::sleep(AFTERMATH);
             self.is_over.store(true, Ordering::Relaxed);
-            happened.unwrap();
-            Vec::from_iter(watchers.into_iter().filter_map(|watcher| watcher.join().unwrap()))
+            let silence = happened.unwrap();
+            Vec::from_iter(watchers.into_iter().filter_map(|watcher| watcher.join().unwrap()).chain(silence))
         });
         self.wait_until_complete(|app| !zoo::MORTAL.contains(&app));
         wrong.extend(
@@ -185,14 +204,16 @@ fn run(test: &str, n_hosts: u8, seed: u64, numbers: std::ops::Range<u64>, length
         shared: shared.path(),
         ports: zoo::create(&lab, shared.path()),
         is_over: AtomicBool::new(false),
+        operator: Operator::of(&lab.cluster),
     };
     run.wait_until_complete(|_| true);
-    let mut failures = Vec::new();
+    let mut failures = Vec::from_iter(run.operator.sent().iter().map(operator::describe));
     for number in numbers {
         let mut event = Event::draw(number, lab.workers.len(), length_max_s, &mut rng);
         event.length = setting("BALSA_EVENT_SECONDS").map_or(event.length, Duration::from_secs);
         println!("seed {seed}: {event:?}");
-        let wrong = run.suffer(event);
+        let n_earlier = run.operator.sent().len();
+        let wrong = [run.suffer(event), run.false_alarms(event, n_earlier)].concat();
         failures.extend(wrong.iter().map(|what| format!("{event:?}: {what}")).inspect(|failure| println!("{failure}")));
     }
     assert!(failures.is_empty(), "seed {seed}:\n{}\n\n{}", failures.join("\n"), lab.warnings());
@@ -211,7 +232,7 @@ fn a_sample_costs_nothing_exclusive() {
 fn run_fresh(test: &str, n_hosts: u8) {
     let seed = testkit::seed();
     let first = seed % 1_000;
-    run(test, n_hosts, seed, first..first + setting("BALSA_EVENTS").unwrap_or(24), 20);
+    run(test, n_hosts, seed, first..first + setting("BALSA_EVENTS").unwrap_or(24), 45);
 }
 
 #[test]
