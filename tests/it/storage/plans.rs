@@ -4,11 +4,12 @@ use super::Lab;
 use super::moves::node_of;
 use super::retirement::join_again;
 use crate::cluster::{Cluster, IMAGE};
+use crate::problems::operator::{self, Operator};
 use generators::maintenance::{Case, Claim, Command, DEDICATED, FAST, Workload};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use testkit::{assert_contains, eventually};
+use testkit::{assert_contains, assert_empty, eventually};
 
 const N_WORKERS: usize = 4;
 const NODE: &str = "worker-1";
@@ -35,6 +36,7 @@ struct State {
 
 struct Trial<'a> {
     cluster: &'a Cluster,
+    operator: &'a Operator,
     case: Case,
 }
 
@@ -224,22 +226,40 @@ impl Trial<'_> {
         (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
     }
 
+    /// Only a workload that already lacked a node can have caused a message, and each problem ends with its workload.
+    fn check_messages(&self, n_earlier: usize, before: &State) {
+        assert_empty(self.operator.unresolved(|_| true));
+        let lacked_a_node = |name: &str| before.pods.iter().any(|pod| pod.app == name && pod.node.is_empty());
+        let sent = self.operator.sent().split_off(n_earlier);
+        assert_empty(Vec::from_iter(
+            sent.iter().filter(|one| !lacked_a_node(&one.object.name)).map(operator::describe),
+        ));
+    }
+
     /// Returns whether the plan was carried out.
-    fn check(&self) -> bool {
+    fn run(&self) -> bool {
+        let n_earlier = self.operator.sent().len();
         self.start();
         let runnable = self.runnable();
         let before = self.state();
+        let is_performed = self.check(&runnable, &before);
+        self.clean_up();
+        self.check_messages(n_earlier, &before);
+        is_performed
+    }
+
+    fn check(&self, runnable: &BTreeSet<&str>, before: &State) -> bool {
         let node = self.cluster.object("node", NODE);
-        let (has_succeeded, output) = self.run_command(&before);
+        let (has_succeeded, output) = self.run_command(before);
         println!("{output}");
         assert_eq!(has_succeeded, !output.contains("\n  loss ") && !output.contains("\n  BLOCKER "));
         if !has_succeeded {
             assert_contains(&output, "nothing was changed");
-            assert_eq!(self.state(), before);
+            assert_eq!(&self.state(), before);
             assert_eq!(self.cluster.object("node", NODE)["spec"], node["spec"]);
             return false;
         }
-        check_plan(&output, &before, &self.state());
+        check_plan(&output, before, &self.state());
         if self.case.command != Command::Retire {
             self.cluster.ok(&["node", "resume", NODE]);
         }
@@ -249,7 +269,7 @@ impl Trial<'_> {
             let has_all = lasting.clone().all(|one| after.n_ready(&one.name) >= before.n_ready(&one.name));
             if has_all { Ok(after) } else { Err(format!("{after:#?}")) }
         });
-        assert!(self.runnable().is_superset(&runnable));
+        assert!(self.runnable().is_superset(runnable));
         self.run_in_claims(&after.claims, r#"[ "$(cat name)" = $claim ]"#);
         true
     }
@@ -293,13 +313,13 @@ fn check_plan(output: &str, before: &State, after: &State) {
 #[test]
 fn fresh_seeds_of_plans_come_true() {
     let Some(cluster) = crate::workloads::cluster("fresh_seeds_of_plans_come_true", 1, N_WORKERS as u8) else { return };
+    let operator = Operator::of(&cluster);
     let first = testkit::seed();
     let mut n_performed = 0;
     for seed in first..first + 40 {
-        let trial = Trial { cluster: &cluster, case: Case::of(seed) };
+        let trial = Trial { cluster: &cluster, operator: &operator, case: Case::of(seed) };
         println!("seed {seed}: {:?}", trial.case);
-        n_performed += usize::from(trial.check());
-        trial.clean_up();
+        n_performed += usize::from(trial.run());
     }
     println!("{n_performed} of 40 plans were carried out, and the others were rejected");
     assert!(n_performed >= 8);
