@@ -2,7 +2,7 @@
 
 use crate::api::Api;
 use crate::balsa::Balsa;
-use crate::process::{Folder, Meter, Server, largest_rss_mib};
+use crate::process::{Folder, Meter, Server, largest_rss_mib, thread_cpu_seconds};
 use crate::{At, show};
 use anyhow::{Context, Result, bail};
 use objects::{Value, ValueExt, json};
@@ -19,10 +19,13 @@ const BINDING_MAX: Duration = Duration::from_secs(1);
 const STEP_MAX: Duration = Duration::from_secs(360);
 /// Several times what it takes to declare a node dead.
 const OBSERVED: Duration = Duration::from_secs(20);
+/// The model of problems examines every object once in this time.
+const IDLE: Duration = Duration::from_secs(30);
+const MODEL_PERCENT_MAX: f64 = 5.0;
 
 /// Connect hollow workers to three masters and run pods on them. Prints the masters' memory and idle CPU, then kills the
-/// leader. Fails if an endpoint change or the next binding takes over 1 s, a master needs over 900 MiB, or a node is
-/// declared dead.
+/// leader. Fails if an endpoint change or the next binding takes over 1 s, a master needs over 900 MiB, the model of
+/// problems needs over 5 % of a core, or a node is declared dead.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -122,6 +125,23 @@ async fn n_declared_dead(api: &Api) -> Result<usize> {
         .len())
 }
 
+/// In percent of a core.
+struct IdleCpu {
+    /// Of each master.
+    cpu: Vec<f64>,
+    /// Of the model of problems.
+    model: f64,
+}
+
+async fn idle_cpu(pids: &[u32]) -> Result<IdleCpu> {
+    let meters = pids.chunks(1).map(Meter::start).collect::<Result<Vec<_>>>()?;
+    let model_before = thread_cpu_seconds(pids, "problems")?;
+    tokio::time::sleep(IDLE).await;
+    let model = 100.0 * (thread_cpu_seconds(pids, "problems")? - model_before) / IDLE.as_secs_f64();
+    let percent = |meter: &Meter| meter.stop().map(|used| (100.0 * used.servers / used.seconds).round());
+    Ok(IdleCpu { cpu: meters.iter().map(percent).collect::<Result<_>>()?, model })
+}
+
 pub(crate) async fn run(options: &Options) -> Result<()> {
     let root = Folder::create(options.at.dir.join(format!("bench-hollow-{}", std::process::id())))?;
     let mut balsa = Balsa::start(&options.at.balsa, &root.0.join("masters")).await?;
@@ -161,12 +181,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
         tokio::time::sleep(Duration::from_secs(2)).await;
         slowest = slowest.max(spread(&api, &log, i).await?);
     }
-    let meters = pids.chunks(1).map(Meter::start).collect::<Result<Vec<_>>>()?;
-    tokio::time::sleep(OBSERVED / 2).await;
-    let cpu = meters
-        .iter()
-        .map(|meter| meter.stop().map(|used| (100.0 * used.servers / used.seconds).round()))
-        .collect::<Result<Vec<_>>>()?;
+    let IdleCpu { cpu, model } = idle_cpu(&pids).await?;
     let (mib, n_dead_before) = (
         pids.chunks(1).map(|pid| largest_rss_mib(pid).map(f64::round)).collect::<Result<Vec<_>>>()?,
         n_declared_dead(&api).await?,
@@ -184,6 +199,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
              all workers had {} Services and {} policies after another {connected_s:.1} s\n\
              slowest of {N_CHANGES} endpoint changes to reach 99 % of the workers: {slowest:.2?} (target {SPREAD_MAX:?})\n\
              idle masters: {mib:?} MiB (target {MEMORY_MAX_MIB}), {cpu:?} % of a core\n\
+             the model of problems: {model:.1} % of a core (target {MODEL_PERCENT_MAX})\n\
              first binding after a leader kill: {binding:.2?} (target {BINDING_MAX:?})\nnodes declared dead: {n_dead}, of them {n_dead_before} before the kill (target 0)\n",
             options.nodes, options.pods, options.services, options.policies
         )
@@ -191,9 +207,10 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     show(
         &options.at,
         text,
-        || json!({"endpointChangeSeconds": slowest.as_secs_f64(), "memoryMiB": mib, "idleCpuPercent": cpu, "firstBindingSeconds": binding.as_secs_f64(), "declaredDead": n_dead}),
+        || json!({"endpointChangeSeconds": slowest.as_secs_f64(), "memoryMiB": mib, "idleCpuPercent": cpu, "problemsCpuPercent": model, "firstBindingSeconds": binding.as_secs_f64(), "declaredDead": n_dead}),
     )?;
-    if binding > BINDING_MAX || n_dead > 0 || slowest > SPREAD_MAX || mib.iter().any(|mib| *mib >= MEMORY_MAX_MIB) {
+    let is_costly = model > MODEL_PERCENT_MAX || mib.iter().any(|mib| *mib >= MEMORY_MAX_MIB);
+    if binding > BINDING_MAX || n_dead > 0 || slowest > SPREAD_MAX || is_costly {
         bail!("a target was missed");
     }
     Ok(())

@@ -61,12 +61,31 @@ pub(crate) async fn until_quiet(servers: &[u32]) -> Result<()> {
 
 /// CPU seconds that the processes have used so far, user and system.
 fn cpu_seconds(pids: &[u32]) -> Result<f64> {
+    pids.iter().map(|pid| cpu_seconds_at(Path::new(&format!("/proc/{pid}")))).sum()
+}
+
+/// The same for only their threads of that name.
+pub(crate) fn thread_cpu_seconds(pids: &[u32], name: &str) -> Result<f64> {
+    let mut seconds = 0.0;
+    for pid in pids {
+        for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let task = task?.path();
+            // Other threads can exit meanwhile.
+            if std::fs::read_to_string(task.join("comm")).is_ok_and(|own| own.trim_end() == name) {
+                seconds += cpu_seconds_at(&task)?;
+            }
+        }
+    }
+    Ok(seconds)
+}
+
+/// Of the process or thread with this directory in `/proc`.
+fn cpu_seconds_at(directory: &Path) -> Result<f64> {
     let ticks_per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("no clock tick")? as f64;
-    let ticks = pids.iter().map(|pid| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        cpu_ticks(&stat).with_context(|| format!("/proc/{pid}/stat cannot be read"))
-    });
-    Ok(ticks.sum::<Result<u64>>()? as f64 / ticks_per_second)
+    let path = directory.join("stat");
+    let ticks =
+        cpu_ticks(&std::fs::read_to_string(&path)?).with_context(|| format!("cannot parse {}", path.display()))?;
+    Ok(ticks as f64 / ticks_per_second)
 }
 
 /// utime and stime, the 14th and 15th field; the second is a name in parentheses that may hold spaces.
