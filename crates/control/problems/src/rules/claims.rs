@@ -5,7 +5,7 @@ use crate::events;
 use crate::finding::{self, Finding, Found, HOLD_MS, MINUTE_MS, topic};
 use api::backup_policy;
 use objects::problem::{Affected, Severity};
-use objects::storage::{Claim, Volume};
+use objects::storage::Claim;
 use objects::views::{PersistentVolume, PersistentVolumeClaim};
 use objects::volumes::backup::Status;
 use objects::{Key, Record, registry};
@@ -125,8 +125,7 @@ pub(super) fn examine(record: &Arc<Record>, context: &Context, found: &mut Found
     if record.header.phase.as_deref() != Some("Bound") {
         return;
     }
-    let volume = context.view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume)).map(|one| Volume::of(one));
-    let home = volume.and_then(|volume| volume.node);
+    let home = super::pods::home(record, context);
     space(record, home.as_deref(), context, found);
     let root = home.and_then(|node| nodes::if_down(&node, context));
     found.add(backups(record, context).map(|finding| finding.explained_by(root)));

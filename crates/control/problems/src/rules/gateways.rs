@@ -39,7 +39,7 @@ pub(super) fn examine(record: &Record, context: &Context, found: &mut Found) {
         let finding = Finding::new(&topic, object, "RouteNotServed", "is not fully served").cause(cause).remedy(remedy);
         // A Gateway waits for its address and its certificates.
         let finding = if is_gateway {
-            let lost = nodes::lost_since(record.header.created.unwrap_or_default(), context);
+            let lost = nodes::lost_since(record.header.created.unwrap_or_default(), context).map(nodes::problem_of);
             finding.after_ms(2 * MINUTE_MS).explained_by(certificate.iter().map(|one| one.id.clone()).chain(lost))
         } else {
             finding

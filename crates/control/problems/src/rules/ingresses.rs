@@ -47,7 +47,9 @@ fn of_served(record: &Record, object: &Value, context: &Context) -> Option<Findi
         let finding = about(key, "NoAddress", "has no address")
             .cause("no ready worker runs the ingress proxy")
             .remedy("Run `balsa doctor` on a worker. The proxy needs root, containerd, and the ports 80 and 443.");
-        return Some(finding.explained_by(nodes::lost_since(record.header.created.unwrap_or_default(), context)));
+        return Some(finding.explained_by(
+            nodes::lost_since(record.header.created.unwrap_or_default(), context).map(nodes::problem_of),
+        ));
     }
     let severity = if is_blocked { Severity::Warning } else { Severity::Notice };
     let finding = about(key, "OptionsIgnored", "has options without effect").severity(severity);

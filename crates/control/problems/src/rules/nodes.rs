@@ -94,11 +94,15 @@ fn cordoned_at(node: Node) -> Option<Timestamp> {
     node.spec().taints().iter().find(|taint| taint.key() == "node.kubernetes.io/unschedulable")?.time_added()
 }
 
-/// The problems of the nodes that have become unavailable since that time.
-pub(super) fn lost_since(since: Timestamp, context: &Context) -> Vec<Key> {
+/// The nodes that have become unavailable since that time.
+pub(super) fn lost_since<'a>(since: Timestamp, context: &Context<'a>) -> impl Iterator<Item = &'a Record> {
     let nodes = context.nodes.unavailable.iter().take(CANDIDATES_MAX).filter_map(|key| context.view.get(key));
     let lost_at = |node: &Record| if is_ready(node) { cordoned_at(node.view()) } else { ready_since(node) };
-    nodes.filter(|node| lost_at(node) >= Some(since)).map(|node| finding::id_of(topic::NODE, &node.key)).collect()
+    nodes.filter(move |node| lost_at(node) >= Some(since)).map(AsRef::as_ref)
+}
+
+pub(super) fn problem_of(node: &Record) -> Key {
+    finding::id_of(topic::NODE, &node.key)
 }
 
 fn is_host_of(node: &Record, master: &Master) -> bool {

@@ -5,8 +5,9 @@ use crate::events;
 use crate::finding::{self, Finding, MINUTE_MS, Standing, topic};
 use crate::pod::{self, Diagnosis, Fault, Reason};
 use objects::compose::{Dependency, WorkloadKind};
+use objects::needs::{self, NodeChoice, Side};
 use objects::storage::{self, Claim, Volume};
-use objects::views::{Pod, Probe};
+use objects::views::{Node, Pod, Probe};
 use objects::{Key, Record, Timestamp, registry};
 
 /// The time that a pod has to become ready while its workload serves nothing, beyond the delays of its probes.
@@ -70,13 +71,21 @@ fn awaited_claim(record: &Record, context: &Context) -> Option<Key> {
     })
 }
 
+fn volume<'a>(claim: &Record, context: &Context<'a>) -> Option<&'a Record> {
+    context.view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &Claim::of(claim).volume)).map(AsRef::as_ref)
+}
+
+/// The node that has a claim's data.
+pub(super) fn home(claim: &Record, context: &Context) -> Option<String> {
+    Volume::of(volume(claim, context)?).node
+}
+
 /// The problems that would keep a pod from its volumes.
 fn roots_in_claims(record: &Record, context: &Context) -> Vec<Key> {
     let mut roots = Vec::new();
     for claim in claims(record, context) {
         roots.push(finding::id_of(topic::CLAIM, &claim.key));
-        let volume = context.view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &Claim::of(claim).volume));
-        if let Some(node) = volume.and_then(|volume| Volume::of(volume).node) {
+        if let Some(node) = home(claim, context) {
             roots.push(finding::id(topic::NODE, "", &node));
             roots.extend(nodes::obstacles(&node));
         }
@@ -89,7 +98,19 @@ fn roots_in_lost_nodes(record: &Record, context: &Context) -> Vec<Key> {
     let Some(owner) = record.header.controller() else { return Vec::new() };
     let kind = registry::by_kind_name(&owner.kind).map(|kind| kind.id);
     let owner = kind.and_then(|kind| context.view.get(&Key::new(kind, &record.key.namespace, &owner.name)));
-    owner.and_then(|owner| owner.header.created).map_or_else(Vec::new, |created| nodes::lost_since(created, context))
+    let Some(created) = owner.and_then(|owner| owner.header.created) else { return Vec::new() };
+    nodes::lost_since(created, context).filter(|node| would_fit(record, node, context)).map(nodes::problem_of).collect()
+}
+
+/// Whether the node could take the pod if it were available and empty.
+fn would_fit(record: &Record, node: &Record, context: &Context) -> bool {
+    let name = node.key.name.as_str();
+    let allocatable = needs::amounts_in(node.view::<Node>().status().allocatable());
+    let has_room = |(resource, amount)| amount <= allocatable.get(&resource).copied().unwrap_or(0);
+    let mut volumes = claims(record, context).into_iter().filter_map(|claim| volume(claim, context));
+    NodeChoice::of(record.view::<Pod>().spec()).allows(name, &node.header.labels)
+        && volumes.all(|volume| Volume::of(volume).allows(name, &node.header.labels))
+        && needs::stated(&record.value(), Side::Requests).into_iter().all(has_room)
 }
 
 fn roots(record: &Record, reason: Reason, context: &Context) -> Vec<Key> {

@@ -81,7 +81,7 @@ fn address(record: &Record, context: &Context) -> Option<Finding> {
     }
     let finding = Finding::about("service-address", &record.key, "NoAddress", "has no external address")
         .remedy(format!("Run {}.", describe(&record.key)))
-        .explained_by(nodes::lost_since(record.header.created.unwrap_or(Timestamp(0)), context));
+        .explained_by(nodes::lost_since(record.header.created.unwrap_or(Timestamp(0)), context).map(nodes::problem_of));
     let finding = match events::standing_warning(record, context.view) {
         Some(warning) => finding.cause(warning.message()),
         // The load balancer of a cloud can take minutes.

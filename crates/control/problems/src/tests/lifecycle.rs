@@ -29,6 +29,8 @@ fn what_is_planned_or_has_ended_well_is_no_alarm() {
         "Node b {spec: {unschedulable: true}}",
         "Deployment web {spec: {replicas: 0}}\nPod web-1 null\nEndpointSlice web {endpoints: []}",
         "Job migrate {spec: {template: {metadata: {labels: {a: m}}}}}\nService migrate {spec: {selector: {a: m}}}",
+        "Node b {spec: {unschedulable: true, taints: [{key: node.kubernetes.io/unschedulable, timeAdded: $START}]}}
+         Pod web-1 {spec: {nodeName: null, volumes: []}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}",
         "PersistentVolumeClaim unused {status: {phase: Pending}}",
     ] {
         let mut world = broken(changes);
