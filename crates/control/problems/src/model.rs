@@ -4,7 +4,7 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Found};
-use crate::rules::{self, Context, nodes};
+use crate::rules::{self, Context, losses, nodes};
 use crate::subjects::{self, SHARED, Subject};
 use crate::writes::Ledger;
 use objects::problem::Severity;
@@ -48,6 +48,7 @@ pub struct Model {
     by_subject: BTreeMap<Subject, Vec<Key>>,
     unknown: BTreeMap<Subject, Vec<Key>>,
     nodes: nodes::Memory,
+    losses: losses::Memory,
     reported: rules::Reported,
     ledger: Ledger,
 }
@@ -67,6 +68,7 @@ impl Model {
             let Ok(events) = view.events_after(kind, revision) else { return false };
             for event in events {
                 self.nodes.observe(&event, facts.elapsed_ms);
+                self.losses.observe(&event, view);
                 subjects::concerned_by(&event, view).into_iter().for_each(|subject| self.enqueue(subject));
             }
         }
@@ -97,6 +99,7 @@ impl Model {
         }
         self.swept_ms = facts.elapsed_ms;
         self.nodes.forget_old(facts.elapsed_ms);
+        self.losses.forget_old(facts.now);
         // The object of a subject with findings may have been deleted unnoticed.
         let known = Vec::from_iter(self.by_subject.keys().chain(self.unknown.keys()).cloned());
         for subject in subjects::all(view).chain(known) {
@@ -129,7 +132,7 @@ impl Model {
             _ => {}
         }
         let short_claims = &self.reported.short_claims;
-        let context = Context { view, facts, now: facts.now, nodes: &self.nodes, short_claims };
+        let context = Context { view, facts, now: facts.now, nodes: &self.nodes, losses: &self.losses, short_claims };
         // After a panic, the subject keeps its findings.
         if let Ok(found) = contain::run(Unit::Reconcile, || rules::examine(&subject, &context)) {
             self.record(subject, found, facts);

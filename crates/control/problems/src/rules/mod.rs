@@ -7,6 +7,7 @@ mod cluster;
 mod disks;
 pub(crate) mod gateways;
 mod ingresses;
+pub(crate) mod losses;
 mod masters;
 pub(crate) mod nodes;
 mod pods;
@@ -31,6 +32,7 @@ pub(crate) struct Context<'a> {
     pub(crate) facts: &'a Facts,
     pub(crate) now: Timestamp,
     pub(crate) nodes: &'a nodes::Memory,
+    pub(crate) losses: &'a losses::Memory,
     pub(crate) short_claims: &'a BTreeMap<Key, disks::Shortage>,
 }
 

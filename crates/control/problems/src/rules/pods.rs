@@ -161,6 +161,10 @@ fn trouble(record: &Record, start_ms: i64, context: &Context) -> Option<Trouble>
         let fault = Fault::of_pod(Reason::NodeNotReady, format!("its node {node} is not ready"));
         return new(fault, vec![root], Standing::Independent);
     }
+    if !has_finished(record) && !node.is_empty() && nodes::find(node, context).is_none() {
+        let fault = Fault::of_pod(Reason::PodNotStarted, format!("its node {node} does not exist"));
+        return new(fault, Vec::new(), Standing::Independent);
+    }
     if let Some(deadline) = record.header.deletion {
         let fault = Fault::of_pod(Reason::PodNotStarted, format!("its pod {} does not terminate", record.key.name));
         let is_stuck = context.now.since_ms(deadline) > TERMINATING_MAX_MS;

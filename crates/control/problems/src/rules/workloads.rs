@@ -1,18 +1,14 @@
 //! Workloads that run all the time, their rollouts, and pods without one.
 
 use super::pods::{self, START_MS, Trouble, UNAVAILABLE_START_MS};
-use super::{Context, describe};
-use crate::finding::{Finding, HOUR_MS, MINUTE_MS};
+use super::{Context, describe, losses};
+use crate::finding::{Finding, HOUR_MS};
 use crate::pod::Reason;
 use crate::{events, subjects};
 use objects::problem::Severity;
-use objects::views::{Pod, Workload};
+use objects::views::Workload;
 use objects::{Record, registry};
-use std::collections::BTreeSet;
 
-/// So many evictions within the window recur.
-const EVICTIONS_MIN: usize = 3;
-const EVICTIONS_WINDOW_MS: i64 = 30 * MINUTE_MS;
 /// A rejected creation is tried again every few seconds.
 const REJECTION_MAX_MS: i64 = 30_000;
 
@@ -52,24 +48,6 @@ fn rollout(record: &Record, context: &Context) -> Option<Finding> {
         .cause(conditions.find("Progressing").message())
         .remedy(format!("Run {}, or go back with {undo}.", describe(&record.key)));
     conditions.is_false("Progressing").then_some(stuck)
-}
-
-/// Its pods are replaced, so that each eviction alone has ended well. Those of an earlier template do not count.
-fn evictions(record: &Record, all: &[&Record], context: &Context) -> Option<Finding> {
-    let controller = |pod: &Record| pod.header.controller().map(|owner| owner.uid.clone());
-    let has_failed = |pod: &&Record| pod.header.phase.as_deref() == Some("Failed");
-    let failed = Vec::from_iter(all.iter().copied().filter(has_failed));
-    if failed.len() < EVICTIONS_MIN {
-        return None;
-    }
-    let in_use = BTreeSet::from_iter(all.iter().filter(|pod| pods::is_active(pod)).map(|pod| controller(pod)));
-    let is_recent_eviction = |pod: &&Record| {
-        in_use.contains(&controller(pod))
-            && context.age_ms(pod) < EVICTIONS_WINDOW_MS
-            && pod.view::<Pod>().status().reason() == "Evicted"
-    };
-    let evicted = failed.into_iter().filter(is_recent_eviction).nth(EVICTIONS_MIN - 1)?;
-    Some(Trouble::of_failed(evicted, context)?.finding(&record.key, "keeps being evicted"))
 }
 
 fn shortfall(record: &Record, all: &[&Record], n_wanted: usize, n_ready: usize, context: &Context) -> Option<Finding> {
@@ -112,7 +90,9 @@ pub(super) fn examine(record: &Record, context: &Context) -> Option<Finding> {
         return Some(outage.severity(if n_ready == 0 { Severity::Critical } else { Severity::Warning }));
     }
     let relapse = pods::relapsing(ready(), context).map(|trouble| trouble.finding(&record.key, "keeps crashing"));
-    relapse.or_else(|| rollout(record, context)).or_else(|| evictions(record, &all, context))
+    relapse
+        .or_else(|| rollout(record, context))
+        .or_else(|| losses::examine(&record.key, &all, n_ready < n_wanted, context))
 }
 
 /// A pod whose controller is not built in, or that has none.

@@ -55,6 +55,21 @@ fn a_new_template_ends_the_evictions_of_the_old_one() {
 }
 
 #[test]
+fn a_stateful_set_that_deletes_its_failed_pods_is_reported() {
+    let owner =
+        "metadata: {ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]}";
+    for (reason, expected) in [("Evicted", "Evicted"), ("OutOfcpu", "PodFailed")] {
+        let mut world = broken("StatefulSet db {spec: {replicas: 1}}");
+        for _ in 0..3 {
+            world.change(&format!("Pod db-0 {{{owner}, status: {{phase: Failed, reason: {reason}, message: full}}}}"));
+            world.change(&format!("Pod db-0 null\nPod db-0 {{{owner}}}"));
+            world.run(25);
+        }
+        assert_eq!(world.names(), [format!("shop/statefulset.db {expected}")]);
+    }
+}
+
+#[test]
 fn a_short_fault_leaves_nothing() {
     let mut world = World::new();
     world.change(NODE_DOWN);
