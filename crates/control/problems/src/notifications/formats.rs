@@ -17,6 +17,8 @@ const TEXT_BYTES_MAX: usize = 3_800;
 /// With more problems, each has one line.
 const DETAILED_MAX: usize = 3;
 const LISTED_MAX: usize = 200;
+/// A problem has at most about 10 KB, and many servers accept only 100 KB.
+const BRIEFLY_LISTED_MAX: usize = 3;
 const ALERTS_MAX: usize = 1_000;
 /// An alert ends by itself after four missed repetitions.
 const ALERT_LIFETIME_MS: i64 = 4 * 60_000;
@@ -80,7 +82,8 @@ fn text(message: &Message) -> String {
 }
 
 fn webhook(receiver: &Receiver, message: &Message) -> Value {
-    let list = |problems| Value::from_iter(in_turn(problems).take(LISTED_MAX).map(Problem::to_object));
+    let n_max = if message.is_brief { BRIEFLY_LISTED_MAX } else { LISTED_MAX };
+    let list = |problems| Value::from_iter(in_turn(problems).take(n_max).map(Problem::to_object));
     json!({
         "cluster": receiver.title,
         "title": title(receiver, message),

@@ -45,6 +45,8 @@ pub struct Message {
     pub opened: Vec<Arc<Problem>>,
     pub ended: Vec<Arc<Problem>>,
     pub is_test: bool,
+    /// The receiver may have rejected the last attempt for its size.
+    pub is_brief: bool,
 }
 
 pub fn secrets(view: &View) -> impl Iterator<Item = &Arc<Record>> {
@@ -75,7 +77,7 @@ pub fn as_alerts(news: &Message, earlier: &[Arc<Problem>], view: &View, now: Tim
     let current = BTreeSet::from_iter(opened.iter().chain(&news.ended).map(labels));
     let replaced = earlier.iter().filter(|one| !current.contains(&labels(one)));
     let replaced = replaced.map(|one| Arc::new(history::past(one, &one.metadata.namespace, now)));
-    Message { opened, ended: news.ended.iter().cloned().chain(replaced).collect(), is_test: false }
+    Message { opened, ended: news.ended.iter().cloned().chain(replaced).collect(), ..Message::default() }
 }
 
 impl Progress {

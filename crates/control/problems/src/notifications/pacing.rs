@@ -53,6 +53,11 @@ impl Pacer {
         self.next_ms = now_ms + GAP_MS;
     }
 
+    /// Servers reject a large body with various statuses, or close the connection, so every second retry is brief.
+    pub fn wants_brevity(&self) -> bool {
+        self.n_failures >= 2 && self.n_failures.is_multiple_of(2)
+    }
+
     /// `retry_after_s` is what the receiver has asked for.
     pub fn failed(&mut self, retry_after_s: Option<i64>, now_ms: i64) {
         self.n_failures = self.n_failures.saturating_add(1);

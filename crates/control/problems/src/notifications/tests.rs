@@ -127,6 +127,18 @@ fn a_long_message_is_cut_and_keeps_every_namespace() {
 }
 
 #[test]
+fn a_message_that_keeps_failing_is_also_tried_in_brief() {
+    let opened = vec![message(CRASH).opened[0].clone(); 500];
+    let mut pacer = Pacer::default();
+    let is_accepted = [(); 3].map(|()| {
+        let message = Message { opened: opened.clone(), is_brief: pacer.wants_brevity(), ..Message::default() };
+        pacer.failed(None, 0);
+        text("http://hook/x", "", &message).len() < 20_000
+    });
+    assert_eq!(is_accepted, [false, false, true]);
+}
+
+#[test]
 fn an_error_names_the_setting_and_not_the_url() {
     let cases = [("secret", ""), ("ftp://a/secret", ""), ("https://ntfy.sh/", ""), ("http://a/secret", "mail")];
     expect![[r#"

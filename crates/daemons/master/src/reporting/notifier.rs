@@ -85,7 +85,7 @@ impl Delivery {
         }
         let complete = match receiver.format {
             Format::Alertmanager => notifications::as_alerts(&message, &self.last_opened, &view, self.front.now()),
-            _ => message.clone(),
+            _ => Message { is_brief: self.pacer.wants_brevity(), ..message.clone() },
         };
         drop(view);
         match send(&self.front, &receiver, &complete).await {
