@@ -25,6 +25,7 @@ pub use transaction::{rejection_event, transaction};
 pub use wakes::{all_keys, keys_in, kinds_of, wakes, wakes_in};
 pub use workloads::autoscaler;
 pub use workloads::autoscaler::{AdapterRequest, adapter_request};
+pub use workloads::cron_job::JOB_REPLACED;
 
 use objects::kinds::claim_templates::requested_bytes;
 use objects::resources::sizes;

@@ -112,6 +112,18 @@ fn the_concurrency_policy_decides_what_a_tick_does_to_a_running_job() {
 }
 
 #[test]
+fn a_replaced_job_is_a_warning() {
+    assert!(cron(json!({"concurrencyPolicy": "Replace"})).0.later(2 * MINUTE).reasons().contains("JobReplaced"));
+}
+
+#[test]
+fn a_success_is_recorded_although_its_job_is_deleted_at_once() {
+    let (mut cluster, key) = cron(json!({"jobTemplate": {"spec": {"ttlSecondsAfterFinished": 0}}}));
+    assert_eq!(cluster.later(MINUTE).exit(0).n(registry::JOB), 0);
+    assert!(objects::views::CronJob::of(&cluster.get(&key).unwrap()).status().last_successful_time().is_some());
+}
+
+#[test]
 fn the_concurrency_policy_ignores_a_manual_job() {
     for policy in ["Forbid", "Replace"] {
         let (mut cluster, _) = cron(json!({"concurrencyPolicy": policy}));

@@ -14,6 +14,7 @@ use objects::kinds::job::outcome;
 use objects::schedule::Schedule;
 use objects::views::{ConcurrencyPolicy, CronJob, Job, Object};
 use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
+use state::View;
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -24,6 +25,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
+pub const JOB_REPLACED: &str = "JobReplaced";
 const COMPONENT: &str = "cronjob-controller";
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// Timers are monotonic, so the wall clock is read at least this often.
@@ -61,6 +63,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             active.iter().filter(|_| CronJob::of(&cron).spec().concurrency_policy() == ConcurrencyPolicy::Replace)
         {
             together.delete(job, None);
+            let message = format!("Deleted job {}, which was still running at the next scheduled time", job.key.name);
+            plan.tell(record, COMPONENT, Event::warning(JOB_REPLACED, &message), context);
         }
         let name = Job::of(&job).name();
         // A Job of that name can remain from an earlier CronJob, and stands for this tick.
@@ -73,6 +77,15 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     together.put(registry::CRON_JOB, Some(record), cron);
     plan.together(together, Vec::new());
     plan
+}
+
+/// Whether this Job has succeeded, and its CronJob has yet to record that.
+pub(super) fn awaits_success_of(job: &Record, view: &View) -> bool {
+    let owner = job.header.controller().map(|owner| Key::new(registry::CRON_JOB, &job.key.namespace, &owner.name));
+    let Some(cron) = owner.and_then(|key| view.get(&key)) else { return false };
+    let is_recorded =
+        job.view::<Job>().status().completion_time() <= cron.view::<CronJob>().status().last_successful_time();
+    is_controlled_by(job, cron) && cron.header.deletion.is_none() && !is_recorded
 }
 
 fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc<Record>], now: Timestamp) {

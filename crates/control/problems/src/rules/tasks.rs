@@ -4,10 +4,10 @@ use super::pods::{self, START_MS, Trouble};
 use super::{Context, describe, workloads};
 use crate::finding::{self, Finding, Found, HOUR_MS, MINUTE_MS};
 use crate::pod::Reason;
-use crate::subjects;
+use crate::{events, subjects};
 use objects::kinds::cron_job::SCHEDULE_CHANGED_AT;
 use objects::schedule::Schedule;
-use objects::views::{CronJob, Job};
+use objects::views::{ConcurrencyPolicy, CronJob, Job};
 use objects::{Key, Record, Timestamp, registry};
 
 /// The default `backoffLimit`. A Job that allows more retries does not fail, but it still does not work.
@@ -117,16 +117,26 @@ fn missed(record: &Record, has_active: bool, context: &Context) -> Option<Findin
     Some(finding.after_ms(5_000))
 }
 
-/// Without a history of failed Jobs, only the times show that the last run has not succeeded.
+/// If failed Jobs are deleted, only the times show that the last run has not succeeded.
 fn unrecorded_failure(record: &Record) -> Option<Finding> {
     let cron = record.view::<CronJob>();
     let started = cron.status().last_schedule_time()?;
-    let has_failed =
-        cron.spec().failed_jobs_history_limit() == Some(0) && cron.status().last_successful_time() < Some(started);
+    let leaves_no_job = cron.spec().failed_jobs_history_limit() == Some(0)
+        || cron.spec().job_template().spec().ttl_seconds_after_finished().is_some()
+        || cron.spec().concurrency_policy() == ConcurrencyPolicy::Replace;
+    let has_failed = leaves_no_job && cron.status().last_successful_time() < Some(started);
     let finding = about(&record.key, "TaskFailed", "has failed in its last run")
         .cause(format!("the run of {} has not succeeded", started.rfc3339()))
         .remedy(format!("Read its output with `balsa logs -n {} --since 24h`.", record.key.namespace));
     has_failed.then_some(finding)
+}
+
+fn replaced(record: &Record, context: &Context) -> Option<Finding> {
+    let event = events::last_with(&[controllers::JOB_REPLACED], record, context.view)?;
+    let finding = about(&record.key, "TaskFailed", "has not finished its last run")
+        .cause(event.message())
+        .remedy("Make the task faster, or change its `schedule` or `concurrencyPolicy`.");
+    (record.view::<CronJob>().status().last_successful_time() < events::time(event)).then(|| finding.after_ms(5_000))
 }
 
 pub(super) fn examine_cron_job(record: &Record, context: &Context, found: &mut Found) {
@@ -138,11 +148,13 @@ pub(super) fn examine_cron_job(record: &Record, context: &Context, found: &mut F
     let (finished, active): (Vec<_>, Vec<_>) = jobs.partition(|job| has_finished(job));
     let last = finished.into_iter().max_by_key(|job| (job.header.created, job.header.revision));
     // A later success may have left no Job.
-    let last = last.filter(|job| cron.status().last_successful_time() <= job.header.created);
+    let failed_at = |job: &Record| job.view::<Job>().status().conditions().find("Failed").last_transition_time();
+    let last = last.filter(|job| cron.status().last_successful_time() <= failed_at(job).or(job.header.created));
     let finding = active
         .iter()
         .find_map(|job| obstacle(job, &record.key, context))
         .or_else(|| failure(last?, &record.key, context))
+        .or_else(|| replaced(record, context))
         .or_else(|| missed(record, !active.is_empty(), context));
     match finding {
         Some(finding) => found.add([finding]),

@@ -11,6 +11,7 @@ pub(crate) mod release;
 mod tally;
 
 use crate::workloads::claim::claim;
+use crate::workloads::cron_job;
 use crate::workloads::workload::set_counts;
 use crate::{Action, Context, Definition, Plan};
 use objects::kinds::job::{BUILT_IN, outcome};
@@ -27,6 +28,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::JOB),
     owns: &[registry::POD],
     adopts: &[registry::POD],
+    watches: &[(registry::CRON_JOB, jobs_of)],
     reconcile,
     ..Definition::BASE
 };
@@ -48,7 +50,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut job = record.value();
     if let Some(outcome) = outcome(&job) {
         if record.header.deletion.is_none() {
-            expire(record, Job::of(&job), outcome, context.now, &mut plan);
+            expire(record, Job::of(&job), outcome, context, &mut plan);
         }
         return plan;
     }
@@ -149,8 +151,17 @@ fn conclude(record: &Record, job: &mut Value, verdict: &Verdict, is_settled: boo
     plan.tell(record, COMPONENT, event, context);
 }
 
+fn jobs_of(event: &state::Event, view: &state::View) -> Vec<Key> {
+    let owned = event.old.iter().flat_map(|cron| view.owned_by(&cron.header.uid));
+    owned.filter(|job| job.key.kind == registry::JOB).map(|job| job.key.clone()).collect()
+}
+
+/// An expired Job waits this long for its CronJob to record its success.
+const RECORDING_MAX_MS: i64 = 60_000;
+
 /// Deletes a finished Job after `ttlSecondsAfterFinished`.
-fn expire(record: &Arc<Record>, job: Job, outcome: Condition, now: Timestamp, plan: &mut Plan) {
+fn expire(record: &Arc<Record>, job: Job, outcome: Condition, context: &Context, plan: &mut Plan) {
+    let now = context.now;
     if job.spec().ttl_seconds_after_finished().is_none() {
         return;
     }
@@ -164,6 +175,10 @@ fn expire(record: &Arc<Record>, job: Job, outcome: Condition, now: Timestamp, pl
     }
     match finished.plus_secs(job.spec().ttl_seconds_after_finished().unwrap_or(0)).since_ms(now) {
         left_ms @ 1.. => plan.wake_after(left_ms),
+        // Without the record, the run would count as failed.
+        left_ms if -left_ms < RECORDING_MAX_MS && cron_job::awaits_success_of(record, context.view) => {
+            plan.wake_after(RECORDING_MAX_MS + left_ms)
+        }
         _ => plan.actions.push(Action::Delete {
             record: record.clone(),
             grace: None,
