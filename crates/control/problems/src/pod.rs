@@ -99,7 +99,7 @@ impl Diagnosis {
     }
 }
 
-fn statuses(pod: Pod<'_>) -> impl Iterator<Item = ContainerStatus<'_>> {
+pub(crate) fn statuses(pod: Pod<'_>) -> impl Iterator<Item = ContainerStatus<'_>> {
     pod.status().init_container_statuses().iter().chain(pod.status().container_statuses())
 }
 

@@ -72,10 +72,8 @@ fn obstacle(job: &Record, task: &Key, context: &Context) -> Option<Finding> {
         );
     }
     let status = job.view::<Job>().status();
-    let restarts = |pod: &Record| {
-        let statuses = pod.view::<objects::views::Pod>().status().container_statuses();
-        statuses.iter().filter_map(|one| one.restart_count()).max().unwrap_or(0)
-    };
+    let restarts =
+        |pod: &Record| crate::pod::statuses(pod.view()).filter_map(|one| one.restart_count()).max().unwrap_or(0);
     let active = Vec::from_iter(pods_of(job, context).filter(|pod| pods::is_active(pod)));
     let n_retries = status.failed().max(active.iter().map(|pod| restarts(pod)).max()).unwrap_or(0);
     let is_stable = |pod: &&Record| {
