@@ -174,11 +174,11 @@ fn trouble(record: &Record, start_ms: i64, context: &Context) -> Option<Trouble>
         Diagnosis::Healthy => return None,
         Diagnosis::Gated(all) => {
             let roots = all.iter().map(|one| dependency_id(one, &record.key.namespace)).collect();
-            return new(
-                Fault::of_pod(Reason::PodNotStarted, "it waits for other services"),
-                roots,
-                Standing::OnlySymptom,
-            );
+            // Another program's gate can hold a pod for as long as it likes.
+            let is_late = !all.is_empty() && context.age_ms(record) > START_MS;
+            let standing = if is_late { Standing::Independent } else { Standing::OnlySymptom };
+            let cause = Diagnosis::Gated(all).cause().unwrap_or_else(|| "a scheduling gate holds it".into());
+            return new(Fault::of_pod(Reason::PodNotStarted, cause), roots, standing);
         }
         Diagnosis::Starting { running_since, probe } => late_start(record, running_since, probe, start_ms, context)?,
         // The node is back, and its worker has yet to report the pod.

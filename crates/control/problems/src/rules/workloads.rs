@@ -2,7 +2,7 @@
 
 use super::pods::{self, START_MS, Trouble, UNAVAILABLE_START_MS};
 use super::{Context, describe, losses};
-use crate::finding::{Finding, HOUR_MS};
+use crate::finding::{Finding, HOUR_MS, Standing};
 use crate::pod::Reason;
 use crate::{events, subjects};
 use objects::problem::Severity;
@@ -86,7 +86,12 @@ pub(super) fn examine(record: &Record, context: &Context) -> Option<Finding> {
     if outage.is_none() && may_be_rejected {
         outage = rejection(record, context);
     }
-    if let Some(outage) = outage {
+    if let Some(mut outage) = outage {
+        if outage.standing == Standing::OnlySymptom
+            && let Some(stuck) = rollout(record, context)
+        {
+            outage = stuck.explained_by(outage.roots);
+        }
         return Some(outage.severity(if n_ready == 0 { Severity::Critical } else { Severity::Warning }));
     }
     let relapse = pods::relapsing(ready(), context).map(|trouble| trouble.finding(&record.key, "keeps crashing"));
