@@ -29,7 +29,7 @@ pub const RECEIVERS_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Progress {
-    /// The UID of the receiver's Secret.
+    /// See `identity`.
     pub receiver: String,
     /// The highest `announcement` of an open problem that was sent.
     pub announcement: u64,
@@ -59,6 +59,11 @@ pub fn name_of(secret: &Key) -> &str {
     secret.name.strip_prefix(PREFIX).unwrap_or(&secret.name)
 }
 
+/// Any change of its Secret makes a new receiver. A digest of the URL would let readers check their guesses of it.
+pub fn identity(secret: &Record) -> String {
+    format!("{}/{}", secret.header.uid, secret.header.revision.0)
+}
+
 fn progress_key(secret: &Record) -> Key {
     Key::new(registry::CONFIG_MAP, CLUSTER_NAMESPACE, &secret.key.name)
 }
@@ -85,8 +90,8 @@ impl Progress {
     pub fn of(secret: &Record, view: &View) -> Progress {
         let text = view.get(&progress_key(secret)).and_then(|record| record.view::<ConfigMap>().data().get(PROGRESS));
         let stored = text.and_then(|text| serde_json::from_str::<Progress>(text).ok());
-        stored.filter(|stored| stored.receiver == secret.header.uid).unwrap_or_else(|| Progress {
-            receiver: secret.header.uid.to_string(),
+        stored.filter(|stored| stored.receiver == identity(secret)).unwrap_or_else(|| Progress {
+            receiver: identity(secret),
             past_revision: secret.header.revision.0,
             ..Progress::default()
         })

@@ -70,6 +70,16 @@ fn an_alert_ends_when_its_labels_change() {
 }
 
 #[test]
+fn a_new_url_gets_the_open_problems() {
+    let mut world = World::new();
+    world.change(&format!("{RECEIVER}\n{CRASH}"));
+    world.run(30);
+    assert_eq!([send(&mut world), send(&mut world)], ["+deployment.web -", "+ -"]);
+    world.change(&RECEIVER.replace("aHR0cDovL2Ev", "aHR0cDovL2Iv"));
+    assert_eq!(send(&mut world), "+deployment.web -");
+}
+
+#[test]
 fn a_silenced_problem_is_sent_when_the_silence_ends() {
     let mut world = World::new();
     let end = world.now.plus_secs(100).rfc3339();

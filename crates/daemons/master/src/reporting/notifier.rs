@@ -108,7 +108,8 @@ impl Delivery {
 
     async fn record(&self) -> Option<()> {
         let view = self.front.store.view();
-        let secret = view.get(&self.secret).filter(|secret| secret.header.uid == self.progress.receiver)?;
+        let secret =
+            view.get(&self.secret).filter(|secret| notifications::identity(secret) == self.progress.receiver)?;
         if Progress::of(secret, &view) == self.progress {
             return None;
         }
@@ -149,8 +150,9 @@ async fn lead(front: &Front, leader: LeaderId) {
                 };
                 AbortOnDropHandle::new(tokio::spawn(front::contained(delivery.keep())))
             };
-            let running = earlier.remove(&secret.header.uid).filter(|task: &AbortOnDropHandle<()>| !task.is_finished());
-            deliveries.insert(secret.header.uid.clone(), running.unwrap_or_else(start));
+            let identity = notifications::identity(secret);
+            let running = earlier.remove(&identity).filter(|task: &AbortOnDropHandle<()>| !task.is_finished());
+            deliveries.insert(identity, running.unwrap_or_else(start));
         }
         drop((view, earlier));
         tokio::time::sleep(CHECK_EVERY).await;
