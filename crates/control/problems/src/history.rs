@@ -25,13 +25,23 @@ pub(crate) fn past(open: &Problem, namespace: &str, ended: Timestamp) -> Problem
     past
 }
 
+/// The problem in the namespace in which it was open. It is stored in another if that was deleted.
+pub(crate) fn at_home(past: &Problem) -> Problem {
+    let mut problem = past.clone();
+    if !past.object.namespace.is_empty() {
+        problem.metadata.namespace = past.object.namespace.clone();
+    }
+    problem
+}
+
 /// The deletions of the PastProblems that are too old or too many.
 pub(crate) fn expired(view: &View, now: Timestamp) -> Vec<Op> {
     let all = view.list(registry::PAST_PROBLEM, "", None);
     let (mut removed, mut young): (Vec<_>, Vec<_>) =
         all.partition(|record| now.since_ms(record.header.created.unwrap_or_default()) > KEPT_MS);
     young.sort_by_key(|record| record.header.revision);
-    let excess = stdx::excess::of_largest(young.iter().map(|record| (record.key.namespace.as_str(), 1)), KEPT_MAX);
+    let problems = Vec::from_iter(young.iter().map(|record| crate::stored(record)));
+    let excess = stdx::excess::of_largest(problems.iter().map(|one| (one.object.namespace.as_str(), 1)), KEPT_MAX);
     removed.extend(excess.into_iter().map(|position| young[position]));
     removed.into_iter().map(|record| Op::Delete { key: record.key.clone(), assumed: record.header.revision }).collect()
 }

@@ -97,8 +97,8 @@ impl Ledger {
         facts: &Facts,
     ) -> Vec<Arc<Record>> {
         self.open.retain(|id, record| {
-            let is_recorded = || view.get(&history::key(&stored(record), CLUSTER_NAMESPACE)).is_some();
-            !is_active(&id.namespace, view) && !stored(record).is_copy && !is_recorded()
+            let is_recorded_in = |namespace: &str| view.get(&history::key(&stored(record), namespace)).is_some();
+            !stored(record).is_copy && !is_recorded_in(&id.namespace) && !is_recorded_in(CLUSTER_NAMESPACE)
         });
         self.open.extend(view.list(registry::PROBLEM, "", None).map(|record| (record.key.clone(), record.clone())));
         self.written_ms.retain(|id, _| self.open.contains_key(id) || wanted.due.contains_key(id));
@@ -106,6 +106,10 @@ impl Ledger {
         let mut unwanted_since_ms = BTreeMap::new();
         let mut ended = Vec::new();
         for (id, record) in &self.open {
+            if view.get(id).is_none() {
+                ended.push(record.clone());
+                continue;
+            }
             // After a change of the leader, the copies of a problem wait for it to be due again.
             let original = Key::new(id.kind, CLUSTER_NAMESPACE, &id.name);
             let is_awaited =
@@ -147,7 +151,7 @@ impl Ledger {
         ops.extend(view.get(id).map(|open| Op::Delete { key: id.clone(), assumed: open.header.revision }));
         let since_ms = self.unwanted_since_ms.get(id).copied().unwrap_or(facts.elapsed_ms);
         let ended = facts.now.plus_ms(since_ms - facts.elapsed_ms);
-        if is_active(&id.namespace, view) {
+        if is_active(&id.namespace, view) && view.get(id).is_some() {
             ops.push(history::record(&problem, &id.namespace, ended));
         } else if !problem.is_copy {
             ops.push(history::record(&problem, CLUSTER_NAMESPACE, ended));

@@ -110,7 +110,7 @@ impl Progress {
         for record in view.list(registry::PAST_PROBLEM, "", None) {
             if record.header.revision.0 > self.past_revision && stored(record).announcement > 0 {
                 after.past_revision = after.past_revision.max(record.header.revision.0);
-                message.ended.push(stored(record));
+                message.ended.push(Arc::new(history::at_home(&stored(record))));
             }
         }
         (message, after)

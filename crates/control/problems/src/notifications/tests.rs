@@ -80,6 +80,21 @@ fn a_new_url_gets_the_open_problems() {
 }
 
 #[test]
+fn a_problem_that_is_deleted_with_its_namespace_ends_under_its_name() {
+    let mut world = World::new();
+    world.change(&format!("{RECEIVER}\n{CRASH}"));
+    world.run(30);
+    send(&mut world);
+    world.change("Deployment web null");
+    world.change("Problem deployment.web null");
+    world.run(2);
+    let view = world.view();
+    let (message, _) = Progress::of(secrets(&view).next().unwrap(), &view).pending(&view);
+    assert_eq!(Vec::from_iter(message.ended.iter().map(|one| one.id())), ["shop/deployment.web"]);
+    assert_eq!(view.list(registry::PAST_PROBLEM, "shop", None).count(), 0);
+}
+
+#[test]
 fn a_silenced_problem_is_sent_when_the_silence_ends() {
     let mut world = World::new();
     let end = world.now.plus_secs(100).rfc3339();
