@@ -30,6 +30,8 @@ pub struct Bucket {
     n_measurements: i64,
     /// Their CPU is the sum of all measurements.
     totals: BTreeMap<ObjectName, Usage>,
+    /// The time of each object's last measurement, after `start_ms`.
+    last_ms: BTreeMap<ObjectName, i64>,
 }
 
 /// Reads lines, and combines those that a query selects into steps.
@@ -87,9 +89,10 @@ impl Bucket {
         (0..BUCKET_MS).contains(&(now_ms - self.start_ms))
     }
 
-    pub fn add(&mut self, measurement: BTreeMap<ObjectName, Usage>) {
+    pub fn add(&mut self, measurement: BTreeMap<ObjectName, Usage>, now_ms: i64) {
         self.n_measurements += 1;
         for (object, usage) in measurement {
+            self.last_ms.insert(object.clone(), now_ms - self.start_ms);
             self.totals.entry(object).or_default().accumulate(usage);
         }
     }
@@ -99,12 +102,17 @@ impl Bucket {
         let namespaces = self.totals.keys().map(|object| (object.namespace.as_str(), 1));
         let excess = BTreeSet::from_iter(stdx::excess::of_largest(namespaces, n_max));
         let mut text = String::new();
-        for (position, (ObjectName { namespace, kind, name }, total)) in self.totals.iter().enumerate() {
+        for (position, ((object, total), last_ms)) in self.totals.iter().zip(self.last_ms.values()).enumerate() {
+            let ObjectName { namespace, kind, name } = object;
             if !excess.contains(&position) {
                 let cpu_milli = total.cpu_milli / self.n_measurements;
                 let Usage { memory, disk, .. } = total;
                 // A line starts with its break, so a line that a crash has cut does not damage the next.
-                _ = write!(text, "\n{} {namespace} {kind} {name} {cpu_milli} {memory} {disk} ;", self.start_ms);
+                _ = write!(
+                    text,
+                    "\n{} {namespace} {kind} {name} {cpu_milli} {memory} {disk} {last_ms} ;",
+                    self.start_ms
+                );
             }
         }
         text
@@ -141,6 +149,10 @@ impl<'a> Reader<'a> {
         }
         let mut number = || words.next()?.parse().ok();
         let usage = Usage { cpu_milli: number()?, memory: number()?, disk: number()? };
+        // The earlier part of a bucket can be that of another namespace of the same name.
+        if start_ms.saturating_add(number().unwrap_or(BUCKET_MS)) < query.since_ms {
+            return None;
+        }
         let points = self.totals.entry(ObjectName::new(kind, namespace, name)).or_default();
         points.entry(step_start).or_default().accumulate(usage);
         Some(())
@@ -167,7 +179,10 @@ mod tests {
         let mut bucket = Bucket::at(number * BUCKET_MS + 7);
         for amount in measurements {
             let own = amount.map(|amount| (web(), Usage { cpu_milli: amount, memory: amount, disk: 0 }));
-            bucket.add(own.into_iter().chain([(ObjectName::new(NODE, "", "n"), Usage::default())]).collect());
+            bucket.add(
+                own.into_iter().chain([(ObjectName::new(NODE, "", "n"), Usage::default())]).collect(),
+                number * BUCKET_MS + 7,
+            );
         }
         bucket.lines(10)
     }
@@ -185,6 +200,7 @@ mod tests {
         assert_eq!(read(&text, Query::default()), [(0, 20, 30), (2, 40, 80)]);
         assert_eq!(read(&text, Query { step_ms: 2 * BUCKET_MS, ..Query::default() }), [(0, 10, 30), (2, 40, 80)]);
         assert_eq!(read(&text, Query { since_ms: BUCKET_MS, ..Query::default() }), [(2, 40, 80)]);
+        assert_eq!(read(&text, Query { since_ms: 8, ..Query::default() }), [(2, 40, 80)]);
         assert_eq!(read(&text, Query { namespace: "other", ..Query::default() }), []);
     }
 

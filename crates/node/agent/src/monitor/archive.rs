@@ -92,7 +92,7 @@ pub(super) async fn record(state: &State, workloads: &Workloads, report: &Report
     let ended = {
         let mut bucket = state.bucket.lock();
         let ended = (!bucket.covers(now_ms)).then(|| std::mem::replace(&mut *bucket, Bucket::at(now_ms)));
-        bucket.add(measurement);
+        bucket.add(measurement, now_ms);
         ended.filter(|ended| ended.start_ms > 0)
     };
     let data = state.options.dir.clone();
@@ -160,7 +160,10 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         for day in 100..=110 {
             let mut bucket = Bucket::at(day * DAY_MS);
-            bucket.add([(ObjectName::new("Job", "n", "j"), Usage { memory: day, ..Usage::default() })].into());
+            bucket.add(
+                [(ObjectName::new("Job", "n", "j"), Usage { memory: day, ..Usage::default() })].into(),
+                bucket.start_ms,
+            );
             append(data.path(), &bucket).unwrap();
         }
         let kept = || {
