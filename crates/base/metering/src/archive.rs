@@ -2,7 +2,6 @@
 
 use objects::problem::ObjectName;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 pub const BUCKET_MS: i64 = 5 * 60_000;
 pub const KEPT_MS: i64 = 7 * 86_400_000;
@@ -97,25 +96,22 @@ impl Bucket {
         }
     }
 
-    /// Beyond `n_max` objects, the namespace that has the most loses some.
-    pub fn lines(&self, n_max: u64) -> String {
-        let namespaces = self.totals.keys().map(|object| (object.namespace.as_str(), 1));
-        let excess = BTreeSet::from_iter(stdx::excess::of_largest(namespaces, n_max));
-        let mut text = String::new();
-        for (position, ((object, total), last_ms)) in self.totals.iter().zip(self.last_ms.values()).enumerate() {
+    /// Beyond `n_bytes_max`, the namespace that has the most loses some objects.
+    pub fn lines(&self, n_bytes_max: u64) -> String {
+        let line = |((object, total), last_ms): ((&ObjectName, &Usage), &i64)| {
             let ObjectName { namespace, kind, name } = object;
-            if !excess.contains(&position) {
-                let cpu_milli = total.cpu_milli / self.n_measurements;
-                let Usage { memory, disk, .. } = total;
-                // A line starts with its break, so a line that a crash has cut does not damage the next.
-                _ = write!(
-                    text,
-                    "\n{} {namespace} {kind} {name} {cpu_milli} {memory} {disk} {last_ms} ;",
-                    self.start_ms
-                );
-            }
+            let cpu_milli = total.cpu_milli / self.n_measurements;
+            let Usage { memory, disk, .. } = total;
+            // A line starts with its break, so a line that a crash has cut does not damage the next.
+            format!("\n{} {namespace} {kind} {name} {cpu_milli} {memory} {disk} {last_ms} ;", self.start_ms)
+        };
+        let mut lines = Vec::from_iter(self.totals.iter().zip(self.last_ms.values()).map(line));
+        let weights =
+            self.totals.keys().zip(&lines).map(|(object, line)| (object.namespace.as_str(), line.len() as u64));
+        for position in stdx::excess::of_largest(weights, n_bytes_max) {
+            lines[position].clear();
         }
-        text
+        lines.concat()
     }
 }
 
@@ -184,7 +180,7 @@ mod tests {
                 number * BUCKET_MS + 7,
             );
         }
-        bucket.lines(10)
+        bucket.lines(1_000)
     }
 
     fn read(text: &str, query: Query) -> Vec<(i64, i64, i64)> {
@@ -209,6 +205,15 @@ mod tests {
         let first = lines(0, &[Some(12_345)]);
         let text = format!("{}{}", &first[..first.len() - 7], lines(1, &[Some(5)]));
         assert_eq!(read(&text, Query::default()), [(1, 5, 5)]);
+    }
+
+    #[test]
+    fn long_names_push_out_only_those_of_their_own_namespace() {
+        let mut bucket = Bucket::at(0);
+        let long = (0..3).map(|number| ObjectName::new("Pod", "noisy", &number.to_string().repeat(200)));
+        bucket.add(long.chain([web()]).map(|object| (object, Usage::default())).collect(), 0);
+        let text = bucket.lines(500);
+        assert!(text.len() <= 500 && text.contains("shop Deployment web"), "{text}");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::connection::frames::{Failed, STDOUT};
 use crate::tasks::off_thread;
 use fairness::Slots;
 use metering::Report;
-use metering::archive::{Bucket, CLAIM, KEPT_MS, NODE, Query, Reader, Usage};
+use metering::archive::{BUCKET_MS, Bucket, CLAIM, KEPT_MS, NODE, Query, Reader, Usage};
 use objects::problem::ObjectName;
 use prost::Message;
 use protos::dispatch::Frame;
@@ -21,8 +21,8 @@ const DIRECTORY: &str = "usage-history";
 const DAY_MS: i64 = 86_400_000;
 /// Of all days together. 100 objects need about 15 MB.
 const BYTES_MAX: u64 = 64 << 20;
-/// With names of the usual length, so many objects fill `BYTES_MAX` in a week.
-const OBJECTS_MAX: u64 = 400;
+/// A week of these fills `BYTES_MAX`. With names of the usual length, they are about 400 objects.
+const BUCKET_BYTES_MAX: u64 = BYTES_MAX / (KEPT_MS / BUCKET_MS) as u64;
 /// Each reads the whole history. One namespace can have half of them.
 const QUERIES_MAX: usize = 8;
 
@@ -49,7 +49,11 @@ fn append(data: &Path, bucket: &Bucket) -> io::Result<()> {
         std::fs::create_dir(&directory)?;
     }
     let path = directory.join(bucket.start_ms.div_euclid(DAY_MS).to_string());
-    std::fs::File::options().create(true).append(true).open(path)?.write_all(bucket.lines(OBJECTS_MAX).as_bytes())?;
+    std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)?
+        .write_all(bucket.lines(BUCKET_BYTES_MAX).as_bytes())?;
     let mut n_bytes = 0;
     for (position, (start_ms, path)) in days(data)?.into_iter().enumerate() {
         n_bytes += path.metadata()?.len();
@@ -111,7 +115,7 @@ fn read(data: &Path, current: &Bucket, query: Query) -> io::Result<metering::arc
     for (_, path) in days(data)?.into_iter().filter(|(start_ms, _)| start_ms + DAY_MS > query.since_ms) {
         reader.read(&String::from_utf8_lossy(&std::fs::read(path)?));
     }
-    reader.read(&current.lines(OBJECTS_MAX));
+    reader.read(&current.lines(BUCKET_BYTES_MAX));
     Ok(reader.finish())
 }
 
