@@ -118,7 +118,7 @@ fn of_exit(container: &str, exit: ContainerStateTerminated, events: &[Event]) ->
         "OOMKilled" => Fault::of_pod(Reason::OutOfMemory, exited + ", because it exceeded its memory limit"),
         _ => Fault::of_pod(Reason::CrashLoop, exited),
     };
-    if let Some(probe) = failed_probe(events, exit.started_at()).filter(|probe| !probe.starts_with("Readiness")) {
+    if let Some(probe) = fatal_probe(exit, events) {
         fault.text = format!("{}, after this: {probe}", fault.text);
     }
     Fault { container: container.into(), ..fault }
@@ -128,6 +128,12 @@ fn of_exit(container: &str, exit: ContainerStateTerminated, events: &[Event]) ->
 fn failed_probe<'a>(events: &[Event<'a>], since: Option<Timestamp>) -> Option<&'a str> {
     let last = events.iter().rfind(|event| event.reason() == "Unhealthy" && events::time(**event) >= since)?;
     Some(last.message())
+}
+
+/// The last failure of a liveness or startup probe since that run started.
+fn fatal_probe<'a>(exit: ContainerStateTerminated, events: &[Event<'a>]) -> Option<&'a str> {
+    let fatal = Vec::from_iter(events.iter().copied().filter(|event| !event.message().starts_with("Readiness")));
+    failed_probe(&fatal, exit.started_at())
 }
 
 fn of_container(status: ContainerStatus, events: &[Event]) -> Option<Fault> {
@@ -225,7 +231,7 @@ pub(crate) fn last_crash(pod: Pod, events: &[Event]) -> Option<Fault> {
     statuses(pod).filter(|one| one.ready() != Some(true) && one.state().running().is_set()).find_map(|status| {
         let exit = status.last_state().terminated().present().filter(is_known)?;
         let fault = of_exit(status.name(), exit, events);
-        (fault.reason == Reason::OutOfMemory || is_error(exit)).then_some(fault)
+        (fault.reason == Reason::OutOfMemory || is_error(exit) || fatal_probe(exit, events).is_some()).then_some(fault)
     })
 }
 
@@ -239,7 +245,7 @@ fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now
         return (running_ms < ran_ms + 5_000).then_some(fault);
     }
     let is_of_memory = fault.reason == Reason::OutOfMemory;
-    let is_crash = is_of_memory || (n_restarts >= 3 && is_error(exit));
+    let is_crash = is_of_memory || fatal_probe(exit, events).is_some() || (n_restarts >= 3 && is_error(exit));
     let is_frequent = now.since_ms(created) / n_restarts < RECURRENCE_MAX_MS;
     let is_recent = running_ms < ran_ms.saturating_mul(3).clamp(5 * MINUTE_MS, 24 * HOUR_MS);
     let reason = if is_of_memory { Reason::OutOfMemory } else { Reason::KeepsCrashing };
