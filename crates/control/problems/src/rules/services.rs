@@ -20,14 +20,14 @@ const WITH_TEMPLATE: [KindId; 7] = [
 /// Of the pods that a Service selects, so many name their workloads.
 const OWNERS_MAX: usize = 16;
 
-/// A pod that lacks a named target port is an endpoint without ports.
+/// Whether each port has a ready endpoint. A pod that lacks a named target port is an endpoint without that port.
 pub(super) fn has_endpoints(service: &Key, view: &View) -> bool {
-    let needs_port = view.get(service).is_some_and(|record| !record.view::<Service>().spec().ports().is_empty());
-    view.slices_of(&service.namespace, &service.name).any(|slice| {
-        let slice = slice.view::<EndpointSlice>();
-        let is_usable = !needs_port || !slice.ports().is_empty();
-        is_usable && slice.endpoints().iter().any(|endpoint| endpoint.conditions().ready() != Some(false))
-    })
+    let slices = view.slices_of(&service.namespace, &service.name).map(|slice| slice.view::<EndpointSlice>());
+    let is_ready = |slice: &EndpointSlice| slice.endpoints().iter().any(|one| one.conditions().ready() != Some(false));
+    let ready = Vec::from_iter(slices.filter(is_ready));
+    let served = BTreeSet::from_iter(ready.iter().flat_map(|slice| slice.ports()).map(|port| port.name()));
+    let mut ports = view.get(service).into_iter().flat_map(|record| record.view::<Service>().spec().ports());
+    !ready.is_empty() && ports.all(|port| served.contains(port.name()))
 }
 
 /// A workload whose pods the Service would select, although it has none now.
@@ -54,7 +54,11 @@ fn backends(record: &Record, context: &Context) -> Option<Finding> {
     let selected = view.pods_labelled(&record.key.namespace, selector);
     if selected.iter().any(|pod| pod.header.ready && pods::is_active(pod) && !pod.header.pod_ips.is_empty()) {
         let remedy = "Make each `targetPort` the name of a container's port, or a number.";
-        return Some(finding.cause("none of its ready pods has a port of that name").remedy(remedy));
+        return Some(
+            finding
+                .cause("a `targetPort` is a name, and none of its ready pods has a port of that name")
+                .remedy(remedy),
+        );
     }
     let mut owners = BTreeSet::from_iter(selected.iter().take(OWNERS_MAX).map(|pod| subjects::top(pod, view)));
     if owners.is_empty() {
