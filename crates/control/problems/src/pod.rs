@@ -24,7 +24,7 @@ const HARMLESS: [&str; 7] = [
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Diagnosis {
-    /// It is ready, or has succeeded.
+    /// It is ready, or has succeeded completely or in part.
     Healthy,
     /// A scheduling gate holds it, for these workloads or for another reason.
     Gated(Vec<Dependency>),
@@ -169,6 +169,10 @@ fn dependencies(pod: Pod) -> Vec<Dependency> {
 
 /// All containers run, and one is not ready.
 fn of_running(pod: Pod, started: Option<Timestamp>, events: &[Event]) -> Diagnosis {
+    let has_completed = |one: ContainerStatus| one.state().terminated().exit_code() == Some(0);
+    if pod.status().container_statuses().iter().any(has_completed) && pod.spec().restart_policy().as_str() != "Always" {
+        return Diagnosis::Healthy;
+    }
     let ready = pod.status().conditions().find("Ready");
     let was_ready = ready.last_transition_time().zip(started).is_some_and(|(lost, start)| lost > start.plus_secs(1));
     let probe = failed_probe(events, started);
