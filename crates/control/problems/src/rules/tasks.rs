@@ -59,14 +59,14 @@ fn obstacle(job: &Record, task: &Key, context: &Context) -> Option<Finding> {
         return None;
     }
     let is_retried = |reason| matches!(reason, Reason::CrashLoop | Reason::OutOfMemory | Reason::NotReady);
+    // The other pods of a batch are expected to wait for room.
+    let is_working = pods_of(job, context).any(|pod| pod.header.ready);
     let waiting = pods_of(job, context).filter(|pod| pods::is_active(pod) && !pod.header.ready);
     if let Some(trouble) = pods::worst(waiting, START_MS, |reason| !is_retried(reason), context) {
-        // The pods of a batch are expected to wait for room.
-        let is_queued =
-            trouble.fault.reason == Reason::Unschedulable && pods_of(job, context).any(|pod| pod.header.ready);
+        let is_queued = trouble.fault.reason == Reason::Unschedulable && is_working;
         return (!is_queued).then(|| trouble.finding(task, "cannot run"));
     }
-    if let Some(rejected) = workloads::rejection(job, context) {
+    if !is_working && let Some(rejected) = workloads::rejection(job, context) {
         return Some(
             about(task, rejected.reason, "cannot create its pods").cause(rejected.cause).remedy(rejected.remedy),
         );

@@ -18,6 +18,10 @@ fn what_is_planned_or_has_ended_well_is_no_alarm() {
         "Job j {{status: {{failed: 2, conditions: [{{type: Complete, status: 'True'}}]}}}}
          Pod j-1 {{{job}, status: {{phase: Failed}}}}"
     );
+    let throttled = format!(
+        "Job j {{}}\nPod j-1 {{{job}, status: {{conditions: [{{type: Ready, status: 'True'}}]}}}}
+         Event j.1 {{type: Warning, reason: FailedCreate, involvedObject: {{uid: j}}, lastTimestamp: '2100-01-01T00:00:00Z'}}"
+    );
     let drained = format!(
         "{NODE_DOWN}\nNode a {{metadata: {{annotations: {{{}: x}}}}, spec: {{unschedulable: true}}}}",
         objects::maintenance::DRAINED
@@ -25,6 +29,7 @@ fn what_is_planned_or_has_ended_well_is_no_alarm() {
     for changes in [
         "",
         &retried,
+        &throttled,
         &drained,
         "Node b {spec: {unschedulable: true}}",
         "Deployment web {spec: {replicas: 0}}\nPod web-1 null\nEndpointSlice web {endpoints: []}",
