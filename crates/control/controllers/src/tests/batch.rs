@@ -144,6 +144,14 @@ fn only_the_latest_missed_tick_starts_and_none_starts_twice() {
 }
 
 #[test]
+fn a_tick_that_expires_during_a_suspension_is_not_missed() {
+    let (mut cluster, key) = cron(json!({"suspend": true, "startingDeadlineSeconds": 10}));
+    cluster.later(MINUTE).patch(&key, json!({"spec": {"suspend": false}}));
+    assert_eq!((cluster.later(1_000).n(registry::JOB), cluster.reasons().contains("MissSchedule")), (0, false));
+    assert_eq!(cluster.later(MINUTE).n(registry::JOB), 1);
+}
+
+#[test]
 fn an_edited_schedule_does_not_apply_to_the_past() {
     // The cluster starts at 22:13 UTC.
     for edit in [json!({"schedule": "0 23 * * *"}), json!({"timeZone": "Asia/Dhaka"})] {

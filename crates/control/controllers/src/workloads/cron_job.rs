@@ -53,6 +53,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             "The last run has a time far in the future, so a clock was wrong. The schedule continues from now";
         plan.tell(record, COMPONENT, Event::warning("ScheduleReset", message), context);
     }
+    if let Some(tick) = skipped(record, CronJob::of(&cron), context.now, &mut plan) {
+        set_annotation(&mut cron, SCHEDULE_CHANGED_AT, tick.rfc3339());
+    }
     for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
         let finished = jobs.iter().rev().filter(|(_, job)| outcome(job).is_some_and(|outcome| outcome.type_() == ty));
         finished.skip(number(&cron, limit) as usize).for_each(|(job, _)| plan.delete(job, None));
@@ -109,6 +112,21 @@ fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc
 fn counted_from(record: &Record, cron: CronJob) -> Option<Timestamp> {
     let last_tick = cron.status().last_schedule_time().or(record.header.created);
     last_tick.max(cron.annotation(SCHEDULE_CHANGED_AT).and_then(Timestamp::parse))
+}
+
+/// The latest tick that has passed its deadline during a suspension. It can never start, and nobody has missed it.
+fn skipped(record: &Record, cron: CronJob, now: Timestamp, plan: &mut Plan) -> Option<Timestamp> {
+    if cron.spec().suspend() != Some(true) {
+        return None;
+    }
+    let deadline_s = cron.spec().starting_deadline_seconds()?.max(1);
+    let schedule = Schedule::parse(cron.spec().schedule(), cron.spec().time_zone()).ok()?;
+    let last = counted_from(record, cron)?;
+    plan.wake_after(CHECK_EVERY_MS);
+    if now <= last.plus_secs(deadline_s) {
+        return None;
+    }
+    schedule.latest(last, now.plus_secs(-deadline_s).plus_ms(-1))
 }
 
 fn report_future(record: &Record, last: Timestamp, context: &Context, plan: &mut Plan) {
