@@ -72,12 +72,16 @@ fn is_audible(problem: &Problem) -> bool {
     problem.announcement > 0 && problem.silenced_until.is_none() && problem.severity > Severity::Notice
 }
 
+/// The open problems that have been announced, and are not silenced.
+pub fn firing(view: &View) -> Vec<Arc<Problem>> {
+    view.list(registry::PROBLEM, "", None).map(|record| stored(record)).filter(|one| is_audible(one)).collect()
+}
+
 /// The message for Alertmanager, which needs all open alerts repeated. `earlier` are those that it got last.
 ///
 /// It identifies an alert by its labels, so a problem whose reason or severity has changed must end its earlier alert.
 pub fn as_alerts(news: &Message, earlier: &[Arc<Problem>], view: &View, now: Timestamp) -> Message {
-    let open = view.list(registry::PROBLEM, "", None).map(|record| stored(record));
-    let opened = Vec::from_iter(open.filter(|one| is_audible(one)));
+    let opened = firing(view);
     let labels = |one: &Arc<Problem>| (one.metadata.uid.clone(), one.reason.clone(), one.severity);
     let current = BTreeSet::from_iter(opened.iter().chain(&news.ended).map(labels));
     let replaced = earlier.iter().filter(|one| !current.contains(&labels(one)));

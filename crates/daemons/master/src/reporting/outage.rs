@@ -44,8 +44,11 @@ pub(super) async fn follow_leaders(reporter: Arc<Reporter>) {
 async fn announce_to(reporter: &Reporter, receiver: Receiver, problem: Arc<Problem>) {
     let started = Instant::now();
     let elapsed_ms = || started.elapsed().as_millis() as i64;
-    let complete = Message { opened: vec![problem], ..Message::default() };
-    let mut pending = complete.clone();
+    let mut pending = Message { opened: vec![problem], ..Message::default() };
+    let mut complete = pending.clone();
+    if receiver.format == Format::Alertmanager {
+        complete.opened.extend(notifications::firing(&reporter.front.store.view()));
+    }
     let mut pacer = Pacer::default();
     loop {
         if pacer.is_due(&pending, receiver.format.repeat_ms(), elapsed_ms()) {
