@@ -4,7 +4,7 @@ use crate::Sender;
 use authz::Attributes;
 use front::Front;
 use objects::problem::{self, Problem};
-use objects::{KindId, Record, Status, Timestamp, registry};
+use objects::{Key, KindId, Record, Status, Timestamp, registry};
 use protos::observe as pb;
 use state::View;
 
@@ -42,6 +42,9 @@ pub(crate) async fn list(
     let respond = move || {
         let mut problems = select(&view, &asked.namespace, asked.since_ms.map(Timestamp))?;
         let mut response = pb::ProblemsResponse::default();
+        if !asked.namespace.is_empty() && view.get(&Key::new(registry::NAMESPACE, "", &asked.namespace)).is_none() {
+            response.doubt = format!("the namespace {} does not exist", asked.namespace);
+        }
         if let Some(blind_spot) = blind_spot {
             response.doubt = blind_spot.why;
             let is_for_tenant = !["", problem::CLUSTER_NAMESPACE].contains(&asked.namespace.as_str());
