@@ -49,6 +49,7 @@ fn every_interface_has_them(cluster: &Cluster) {
 fn yesterday_is_still_there(cluster: &Cluster) {
     eventually("the pods to be gone", || cluster.items("pods", "app=exits").is_empty());
     assert_contains(&cluster.ok(&["logs", "deployment/exits", "--since", "7d"]), "last words");
+    assert_contains(&cluster.ok(&["logs", "job/once", "--since", "7d"]), "no input");
     let past = cluster.ok(&["problems", "--since", "1d"]);
     assert_contains(&past, "ENDED: Deployment default/huge has no ready pod");
     assert_contains(

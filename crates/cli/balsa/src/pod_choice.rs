@@ -14,13 +14,23 @@ const WITH_SELECTOR: [objects::KindId; 6] = [
     registry::JOB,
 ];
 
+fn is_not_found(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(client::Error::status).is_some_and(|status| status.code() == tonic::Code::NotFound)
+}
+
 /// The label selector of the workload that `word` names. `None` if it names anything else.
 pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {
     let Some((kind, name)) = word.split_once('/') else { return Ok(None) };
     let Some(kind) = registry::by_alias(kind).filter(|kind| WITH_SELECTOR.contains(&kind.id)) else { return Ok(None) };
     ensure!(!name.is_empty(), "{word}: specify a name after the slash");
     let access = scope.at.access()?;
-    let selector = kind.scale_selector(&user::get_one(&access, kind, scope.namespace(&access), name)?);
+    let selector = match user::get_one(&access, kind, scope.namespace(&access), name) {
+        // The logs of a Job outlive it.
+        Err(error) if kind.id == registry::JOB && is_not_found(&error) => {
+            format!("batch.kubernetes.io/job-name={name}")
+        }
+        found => kind.scale_selector(&found?),
+    };
     ensure!(!selector.is_empty(), "{word} has no selector; specify a pod");
     Ok(Some(selector))
 }
