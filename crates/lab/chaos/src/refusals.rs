@@ -35,7 +35,7 @@ pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
         return Err("duration: must be greater than 0s".into());
     }
     scenario.tenant.iter().try_for_each(crate::tenant::Tenant::check)?;
-    if scenario.faults.is_empty() && scenario.tenant.is_none() {
+    if scenario.faults.is_empty() && scenario.tenant.is_none() && scenario.application.is_none() {
         return Err("faults: specify at least one fault rule".into());
     }
     if scenario.together == 0 {
