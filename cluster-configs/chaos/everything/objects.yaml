@@ -66,6 +66,14 @@ spec:
   selector: {app.kubernetes.io/name: web}
   ports: [{port: 80, targetPort: 8080}]
 ---
+# The project's own policy does not admit the clients of this Service.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: pool}
+spec:
+  podSelector: {matchLabels: {app.kubernetes.io/name: web}}
+  ingress: [{ports: [{port: 8080}]}]
+---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: plain}
