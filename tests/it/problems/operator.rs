@@ -1,4 +1,4 @@
-//! What the operator of a generator's cluster is told: no fault is silent, and no alarm is false.
+//! Records the notifications of a generator's cluster, to check for unreported faults and false alarms.
 
 use super::receivers::Webhook;
 use crate::cluster::Cluster;

@@ -114,7 +114,7 @@ fn counted_from(record: &Record, cron: CronJob) -> Option<Timestamp> {
     last_tick.max(cron.annotation(SCHEDULE_CHANGED_AT).and_then(Timestamp::parse))
 }
 
-/// The latest tick that has passed its deadline during a suspension. It can never start, and nobody has missed it.
+/// The latest tick that has passed its deadline during a suspension. It can never start, and does not count as missed.
 fn skipped(record: &Record, cron: CronJob, now: Timestamp, plan: &mut Plan) -> Option<Timestamp> {
     if cron.spec().suspend() != Some(true) {
         return None;
