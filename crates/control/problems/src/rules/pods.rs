@@ -7,7 +7,7 @@ use crate::pod::{self, Diagnosis, Fault, Reason};
 use objects::compose::{Dependency, WorkloadKind};
 use objects::needs::{self, NodeChoice, Side};
 use objects::storage::{self, Claim, Volume};
-use objects::views::{Node, Pod, Probe};
+use objects::views::{Node, Pod, Probe, Taint};
 use objects::{Key, Record, Timestamp, registry};
 
 /// The time that a pod has to become ready while its workload serves nothing, beyond the delays of its probes.
@@ -108,9 +108,17 @@ fn would_fit(record: &Record, node: &Record, context: &Context) -> bool {
     let allocatable = needs::amounts_in(node.view::<Node>().status().allocatable());
     let has_room = |(resource, amount)| amount <= allocatable.get(&resource).copied().unwrap_or(0);
     let mut volumes = claims(record, context).into_iter().filter_map(|claim| volume(claim, context));
-    NodeChoice::of(record.view::<Pod>().spec()).allows(name, &node.header.labels)
+    let spec = record.view::<Pod>().spec();
+    let mut taints = node.view::<Node>().spec().taints().iter().filter(|taint| excludes_when_available(*taint));
+    NodeChoice::of(spec).allows(name, &node.header.labels)
+        && taints.all(|taint| needs::tolerates(spec, taint))
         && volumes.all(|volume| Volume::of(volume).allows(name, &node.header.labels))
         && needs::stated(&record.value(), Side::Requests).into_iter().all(has_room)
+}
+
+/// The taints under `node.kubernetes.io/` describe the node's state, and end when it is available again.
+fn excludes_when_available(taint: Taint) -> bool {
+    taint.effect() != "PreferNoSchedule" && !taint.key().starts_with("node.kubernetes.io/")
 }
 
 fn roots(record: &Record, reason: Reason, context: &Context) -> Vec<Key> {

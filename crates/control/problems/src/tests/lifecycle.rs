@@ -36,6 +36,10 @@ fn what_is_planned_or_has_ended_well_is_no_alarm() {
         "Job migrate {spec: {template: {metadata: {labels: {a: m}}}}}\nService migrate {spec: {selector: {a: m}}}",
         "Node b {spec: {unschedulable: true, taints: [{key: node.kubernetes.io/unschedulable, timeAdded: $START}]}}
          Pod web-1 {spec: {nodeName: null, volumes: []}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}",
+        "Node b {spec: {unschedulable: true, taints: [{key: node.kubernetes.io/unschedulable, effect: NoSchedule, \
+         timeAdded: $START}, {key: gpu, effect: NoSchedule}, {key: slow, effect: PreferNoSchedule}]}}
+         Pod web-1 {spec: {nodeName: null, volumes: [], tolerations: [{key: gpu, operator: Exists}]}, \
+         status: {conditions: [{type: PodScheduled, status: 'False'}]}}",
         "Pod steps {spec: {restartPolicy: Never}, status: {containerStatuses: [{name: a, state: {terminated: {exitCode: 0}}}, \
             {name: b, ready: true, state: {running: {startedAt: $START}}}]}}",
         "PersistentVolumeClaim unused {status: {phase: Pending}}",
