@@ -15,6 +15,8 @@ const NAME_BYTES_MAX: usize = 52;
 
 /// The time of the last change to the schedule or its time zone. Only the API server writes it.
 pub const SCHEDULE_CHANGED_AT: &str = "balsa.dev/schedule-changed-at";
+/// The label of a run's pods, with the name of their CronJob. It identifies their logs and usage after the Job is gone.
+pub const POD_LABEL: &str = "balsa.dev/cronjob";
 
 pub const KIND: Kind = Kind {
     id: registry::CRON_JOB,

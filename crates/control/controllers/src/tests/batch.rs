@@ -112,6 +112,13 @@ fn the_concurrency_policy_decides_what_a_tick_does_to_a_running_job() {
 }
 
 #[test]
+fn the_pods_of_a_run_name_their_cron_job() {
+    let (mut cluster, _) = cron(json!({}));
+    let (_, pod) = cluster.later(MINUTE).all_pods().remove(0);
+    assert_eq!(objects::views::Pod::of(&pod).label("balsa.dev/cronjob"), Some("c"));
+}
+
+#[test]
 fn a_replaced_job_is_a_warning() {
     assert!(cron(json!({"concurrencyPolicy": "Replace"})).0.later(2 * MINUTE).reasons().contains("JobReplaced"));
 }

@@ -140,6 +140,12 @@ fn is_backed_off(last: Option<(&Arc<Record>, i64)>, now: Timestamp, plan: &mut P
 fn new_pod(record: &Record, job: Job, index: Option<i64>, failures: Option<i64>, context: &mut Context) -> Value {
     let mut pod = workload::from_template(job.spec().template(), record);
     objects::storage::add_finalizer(&mut pod, TRACKING);
+    if let Some(owner) = record.header.controller()
+        && owner.kind == "CronJob"
+        && objects::validate::is_label_value(&owner.name)
+    {
+        set_label(&mut pod, objects::kinds::cron_job::POD_LABEL, &owner.name);
+    }
     let Some(index) = index else {
         workload::generate_name(&mut pod, &record.key.name, context);
         return pod;
