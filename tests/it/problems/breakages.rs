@@ -40,6 +40,7 @@ fn every_interface_has_them(cluster: &Cluster) {
         assert_contains(&text, "Ingress default/starved, Service default/exits");
     });
     assert_eq!(cluster.run(&["problems", "-n", "absent"]).status.code(), Some(2));
+    assert_contains(&cluster.ok(&["logs", "cronjob/often", "--since", "1h"]), "too early");
     assert!(cluster.ok(&["status"]).starts_with("CRITICAL: "));
     assert_contains(&cluster.kubectl(&["get", "problems"], ""), "deployment.exits");
     assert_contains(&cluster.kubectl(&["get", "--raw", "/metrics"], ""), "problem=\"deployment.exits\"");

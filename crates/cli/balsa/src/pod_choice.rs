@@ -2,16 +2,18 @@
 
 use crate::user::{self, Scope};
 use anyhow::{Context, Result, ensure};
+use objects::kinds::cron_job::POD_LABEL;
 use objects::views::{Condition, Pod, PodPhase};
 use objects::{Value, registry};
 
-const WITH_SELECTOR: [objects::KindId; 6] = [
+const WORKLOADS: [objects::KindId; 7] = [
     registry::REPLICATION_CONTROLLER,
     registry::DEPLOYMENT,
     registry::STATEFUL_SET,
     registry::DAEMON_SET,
     registry::REPLICA_SET,
     registry::JOB,
+    registry::CRON_JOB,
 ];
 
 fn is_not_found(error: &anyhow::Error) -> bool {
@@ -21,7 +23,7 @@ fn is_not_found(error: &anyhow::Error) -> bool {
 /// The label selector of the workload that `word` names. `None` if it names anything else.
 pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {
     let Some((kind, name)) = word.split_once('/') else { return Ok(None) };
-    let Some(kind) = registry::by_alias(kind).filter(|kind| WITH_SELECTOR.contains(&kind.id)) else { return Ok(None) };
+    let Some(kind) = registry::by_alias(kind).filter(|kind| WORKLOADS.contains(&kind.id)) else { return Ok(None) };
     ensure!(!name.is_empty(), "{word}: specify a name after the slash");
     let access = scope.at.access()?;
     let selector = match user::get_one(&access, kind, scope.namespace(&access), name) {
@@ -29,6 +31,7 @@ pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {
         Err(error) if kind.id == registry::JOB && is_not_found(&error) => {
             format!("batch.kubernetes.io/job-name={name}")
         }
+        found if kind.id == registry::CRON_JOB => found.map(|_| format!("{POD_LABEL}={name}"))?,
         found => kind.scale_selector(&found?),
     };
     ensure!(!selector.is_empty(), "{word} has no selector; specify a pod");

@@ -125,7 +125,7 @@ fn unrecorded_failure(record: &Record) -> Option<Finding> {
     let has_failed = leaves_no_job && cron.status().last_successful_time() < Some(started);
     let finding = about(&record.key, "TaskFailed", "has failed in its last run")
         .cause(format!("the run of {} has not succeeded", started.rfc3339()))
-        .remedy(format!("Read its output with `balsa logs -n {} --since 24h`.", record.key.namespace));
+        .remedy(format!("Read its output with {}.", pods::logs(&record.key)));
     has_failed.then_some(finding)
 }
 
