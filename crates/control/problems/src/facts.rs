@@ -13,6 +13,8 @@ pub struct Facts {
     pub masters: Vec<Master>,
     /// The leaders that this master has seen within `Facts::ELECTIONS_WINDOW_MS`.
     pub n_elections: usize,
+    /// This master has started within that window, so it may have missed elections.
+    pub has_started_recently: bool,
     /// `None` if the state has no scheduled backups beyond those on the masters' disks.
     pub state_backups: Option<StateBackups>,
     pub registry: Registry,

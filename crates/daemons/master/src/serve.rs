@@ -227,6 +227,7 @@ fn start_reporting(start: &Start, consensus: &Consensus, api: &Api, controllers:
         images: api.cluster.images.clone(),
         backups: api.backups.clone(),
         name: start.identity.name.clone(),
+        started: tokio::time::Instant::now(),
         leaders: Default::default(),
     };
     reporter.start(controllers).context("starting the detection of problems")

@@ -95,5 +95,7 @@ pub(super) fn examine(context: &Context, found: &mut Found) {
             .cause(format!("the cluster has had more than {ELECTIONS_MAX} leaders within 10 min"))
             .remedy("Check the masters' load, disks and network, or choose a slower `profile` in master.yaml.")
             .after_ms(0)]);
+    } else if context.facts.has_started_recently {
+        found.unknown.push(finding::id(topic::CLUSTER, "", "leader"));
     }
 }

@@ -103,7 +103,7 @@ fn examine_object(record: &std::sync::Arc<Record>, context: &Context, found: &mu
         registry::PERSISTENT_VOLUME => found.add(claims::of_volume(record)),
         registry::API_SERVICE => found.add(cluster::of_api_service(record)),
         kind if kind.is_custom() => gateways::examine(record, context, found),
-        _ => found.add(workloads::examine(record, context)),
+        _ => workloads::examine(record, context, found),
     }
 }
 

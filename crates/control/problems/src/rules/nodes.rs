@@ -18,6 +18,7 @@ const DOWN_HOLD_MS: i64 = 15_000;
 const MAINTENANCE_MAX_MS: i64 = 6 * HOUR_MS;
 const FLAPPING_WINDOW_MS: i64 = 10 * MINUTE_MS;
 const OUTAGES_MAX: usize = 4;
+const FLAPPING: &str = "node-flapping";
 /// Of the nodes that are down or cordoned, so many are considered as the cause of a pod's wait.
 const CANDIDATES_MAX: usize = 16;
 /// (condition, reason, predicate, remedy).
@@ -183,10 +184,19 @@ fn availability(record: &Record, context: &Context) -> Option<Finding> {
 
 fn flapping(record: &Record, context: &Context) -> Option<Finding> {
     context.nodes.outages_ms.get(&record.key).filter(|times| times.len() > OUTAGES_MAX)?;
-    let finding = Finding::about("node-flapping", &record.key, "NodeFlapping", "keeps losing contact")
+    let finding = Finding::about(FLAPPING, &record.key, "NodeFlapping", "keeps losing contact")
         .cause(format!("it has stopped being ready more than {OUTAGES_MAX} times within 10 min"))
         .remedy("Check its network and its load. On a slow link, give it the label `balsa.dev/node-timeout=60s`.");
     Some(finding.after_ms(0).explained_by(if_down(&record.key.name, context)))
+}
+
+/// The open problem of a node whose outages this leader cannot count yet, because the last is recent and the leader is new.
+fn earlier_flapping(record: &Record, context: &Context) -> Option<Key> {
+    let id = finding::id_of(FLAPPING, &record.key);
+    let is_uncounted = context.facts.elapsed_ms < FLAPPING_WINDOW_MS
+        && context.view.get(&id).is_some()
+        && context.now.since_ms(ready_since(record)?) < FLAPPING_WINDOW_MS;
+    is_uncounted.then_some(id)
 }
 
 /// A pressure condition stays true for minutes after the pressure has ended.
@@ -263,6 +273,7 @@ fn tunnel(record: &Record, context: &Context) -> Option<Finding> {
 pub(super) fn examine(record: &Record, context: &Context, found: &mut Found) {
     let own = |topic| finding::id_of(topic, &record.key);
     found.add(flapping(record, context));
+    found.unknown.extend(earlier_flapping(record, context));
     found.add(availability(record, context));
     if Summary::of(record).ready == "Unknown" {
         return found.unknown.extend([topic::NODE_CONDITION, topic::NODE_DISK, topic::TUNNEL].map(own));

@@ -2,7 +2,7 @@
 
 use super::pods::{self, START_MS, Trouble, UNAVAILABLE_START_MS};
 use super::{Context, describe, losses};
-use crate::finding::{Finding, HOUR_MS, Standing};
+use crate::finding::{Finding, Found, HOUR_MS, Standing};
 use crate::pod::Reason;
 use crate::{events, subjects};
 use objects::problem::Severity;
@@ -71,18 +71,25 @@ fn shortfall(record: &Record, all: &[&Record], n_wanted: usize, n_ready: usize, 
     trouble.map(|trouble| trouble.finding(&record.key, predicate))
 }
 
-pub(super) fn examine(record: &Record, context: &Context) -> Option<Finding> {
+pub(super) fn examine(record: &Record, context: &Context, found: &mut Found) {
+    let all = pods_of(record, context);
+    match fault(record, &all, context) {
+        Some(finding) => found.add([finding]),
+        None => found.unknown.extend(losses::counted_earlier(&record.key, &all, context)),
+    }
+}
+
+fn fault(record: &Record, all: &[&Record], context: &Context) -> Option<Finding> {
     let workload = record.view::<Workload>();
     let n_wanted = workload.spec().replicas().or(workload.status().desired_number_scheduled()).unwrap_or(0);
     let n_wanted = usize::try_from(n_wanted).unwrap_or(0);
     if n_wanted == 0 {
         return None;
     }
-    let all = pods_of(record, context);
     let ready = || all.iter().copied().filter(|pod| pod.header.ready && pods::is_active(pod));
     let n_ready = ready().count();
     let may_be_rejected = n_ready < n_wanted || workload.status().conditions().is_true("ReplicaFailure");
-    let mut outage = shortfall(record, &all, n_wanted, n_ready, context);
+    let mut outage = shortfall(record, all, n_wanted, n_ready, context);
     if outage.is_none() && may_be_rejected {
         outage = rejection(record, context);
     }
@@ -97,7 +104,7 @@ pub(super) fn examine(record: &Record, context: &Context) -> Option<Finding> {
     let relapse = pods::relapsing(ready(), context).map(|trouble| trouble.finding(&record.key, "keeps crashing"));
     relapse
         .or_else(|| rollout(record, context))
-        .or_else(|| losses::examine(&record.key, &all, n_ready < n_wanted, context))
+        .or_else(|| losses::examine(&record.key, all, n_ready < n_wanted, context))
 }
 
 /// A pod whose controller is not built in, or that has none.

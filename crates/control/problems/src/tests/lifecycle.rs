@@ -65,18 +65,22 @@ fn a_new_template_ends_the_evictions_of_the_old_one() {
     assert_eq!(world.names(), [""; 0]);
 }
 
-#[test]
-fn a_stateful_set_that_deletes_its_failed_pods_is_reported() {
+fn losing_its_pods(reason: &str) -> World {
     let owner =
         "metadata: {ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]}";
+    let mut world = broken("StatefulSet db {spec: {replicas: 1}}");
+    for _ in 0..3 {
+        world.change(&format!("Pod db-0 {{{owner}, status: {{phase: Failed, reason: {reason}, message: full}}}}"));
+        world.change(&format!("Pod db-0 null\nPod db-0 {{{owner}}}"));
+        world.run(25);
+    }
+    world
+}
+
+#[test]
+fn a_stateful_set_that_deletes_its_failed_pods_is_reported() {
     for (reason, expected) in [("Evicted", "Evicted"), ("OutOfcpu", "PodFailed")] {
-        let mut world = broken("StatefulSet db {spec: {replicas: 1}}");
-        for _ in 0..3 {
-            world.change(&format!("Pod db-0 {{{owner}, status: {{phase: Failed, reason: {reason}, message: full}}}}"));
-            world.change(&format!("Pod db-0 null\nPod db-0 {{{owner}}}"));
-            world.run(25);
-        }
-        assert_eq!(world.names(), [format!("shop/statefulset.db {expected}")]);
+        assert_eq!(losing_its_pods(reason).names(), [format!("shop/statefulset.db {expected}")]);
     }
 }
 
@@ -122,6 +126,44 @@ fn a_new_leader_keeps_the_problems_and_writes_nothing() {
     world.elect();
     world.run(300);
     assert_eq!(world.view().revision(), revision);
+}
+
+/// `n_minutes` is the window in which the rule counts.
+fn assert_outlasts_the_leader(mut world: World, expected: &str, n_minutes: usize) {
+    assert_eq!(world.names(), [expected]);
+    world.elect();
+    assert_eq!(world.run_until(300, |world| world.alarms().is_empty()), None, "{expected} has ended early");
+    world.facts.has_started_recently = false;
+    assert!(world.run_until(n_minutes * 60, |world| world.alarms().is_empty()).is_some(), "{expected} does not end");
+}
+
+#[test]
+fn a_new_leader_keeps_the_problem_of_a_flapping_node() {
+    let mut world = broken("");
+    for status in ["Unknown", "'True'"].repeat(5) {
+        let condition = format!("{{type: Ready, status: {status}, lastTransitionTime: '{}'}}", world.now.rfc3339());
+        world.change(&format!("Node b {{status: {{conditions: [{condition}]}}}}"));
+        world.run(8);
+    }
+    world.run(40);
+    assert_outlasts_the_leader(world, "kube-system/node-flapping.b NodeFlapping", 10);
+}
+
+#[test]
+fn a_restarted_leader_keeps_the_problem_of_frequent_elections() {
+    let mut world = World::new();
+    world.facts.n_elections = 8;
+    world.run(10);
+    world.facts.n_elections = 1;
+    world.facts.has_started_recently = true;
+    assert_outlasts_the_leader(world, "kube-system/cluster.leader LeaderFlapping", 1);
+}
+
+#[test]
+fn a_new_leader_keeps_the_problem_of_deleted_evicted_pods() {
+    let mut world = losing_its_pods("Evicted");
+    world.change("Pod db-0 {status: {conditions: [{type: Ready, status: 'True'}]}}");
+    assert_outlasts_the_leader(world, "shop/statefulset.db Evicted", 30);
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl Reporter {
         facts.masters = self.masters();
         let is_recent = |at: &&Instant| (at.elapsed().as_millis() as i64) < Facts::ELECTIONS_WINDOW_MS;
         facts.n_elections = self.leaders.lock().elected.iter().filter(is_recent).count();
+        facts.has_started_recently = is_recent(&&self.started);
     }
 }
 

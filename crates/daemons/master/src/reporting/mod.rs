@@ -32,6 +32,7 @@ pub(crate) struct Reporter {
     pub(crate) images: Arc<Registry>,
     pub(crate) backups: Arc<Keeper>,
     pub(crate) name: String,
+    pub(crate) started: Instant,
     pub(crate) leaders: Mutex<Leaders>,
 }
 
