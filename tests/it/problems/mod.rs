@@ -90,10 +90,14 @@ fn the_leaders_host_with_30_pods_is_two_messages(cluster: &Cluster, webhook: &We
     assert_eq!(webhook.messages().len(), 2, "{:#}", json!(webhook.messages()));
 }
 
-fn the_last_master_reports_the_lost_quorum(cluster: &Cluster, webhook: &Webhook) {
+fn the_last_master_reports_the_lost_quorum(cluster: &Cluster, webhook: &Webhook, alertmanager: &Alertmanager) {
     let has = |list: &str| webhook.problems(list).iter().any(|problem| problem["reason"] == "NoQuorum");
+    cluster.put("Service", "earlier", json!({"spec": {"selector": {"app": "absent"}, "ports": [{"port": 80}]}}));
+    patiently(|| Vec::from_iter(alertmanager.expiry("service.earlier").is_none().then(|| "no alert".into())));
     cluster.dev_each("kill", &["master-2", "master-3"]);
+    let expiry = alertmanager.expiry("service.earlier");
     patiently(|| Vec::from_iter((!has("opened")).then(|| "no message".into())));
+    eventually("the earlier alert to be repeated", || alertmanager.expiry("service.earlier") > expiry);
     let output = cluster.run(&["problems"]);
     assert_eq!(output.status.code(), Some(1));
     assert_contains(&String::from_utf8_lossy(&output.stdout), "master-1 cannot reach master-2, master-3");
@@ -118,5 +122,5 @@ fn what_is_wrong_is_reported_once_with_its_root_cause() {
     receivers_are_tested_and_stored(&cluster, &webhook, &alertmanager);
     the_leaders_host_with_30_pods_is_two_messages(&cluster, &webhook);
     breakages::are_reported_and_resolved(&cluster, &webhook, &alertmanager);
-    the_last_master_reports_the_lost_quorum(&cluster, &webhook);
+    the_last_master_reports_the_lost_quorum(&cluster, &webhook, &alertmanager);
 }

@@ -82,10 +82,19 @@ impl Alertmanager {
         server
     }
 
+    fn alerts(&self) -> Vec<Value> {
+        let (_, body) = http(self.address, "GET /api/v2/alerts HTTP/1.0", "").unwrap();
+        serde_json::from_str(&body).unwrap()
+    }
+
     /// The label `problem` of the alerts that fire.
     pub(super) fn firing(&self) -> Vec<String> {
-        let (_, body) = http(self.address, "GET /api/v2/alerts HTTP/1.0", "").unwrap();
-        let alerts: Vec<Value> = serde_json::from_str(&body).unwrap();
-        alerts.iter().filter_map(|alert| Some(alert["labels"]["problem"].as_str()?.into())).collect()
+        self.alerts().iter().filter_map(|alert| Some(alert["labels"]["problem"].as_str()?.into())).collect()
+    }
+
+    /// When the alert of a problem expires, unless it is repeated.
+    pub(super) fn expiry(&self, problem: &str) -> Option<String> {
+        let alert = self.alerts().into_iter().find(|alert| alert["labels"]["problem"] == problem)?;
+        alert["endsAt"].as_str().map(String::from)
     }
 }
