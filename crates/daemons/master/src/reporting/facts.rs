@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Reporter {
-    /// A master counts as sound until the first greeting shows otherwise.
+    /// Sorted by name. A master counts as sound until the first greeting shows otherwise.
     pub(super) fn masters(&self) -> Vec<Master> {
         let master = |one: raft_node::MemberStatus| Master {
             host: member::config::host_of(&one.member.api_addr).into(),
@@ -20,7 +20,9 @@ impl Reporter {
             is_caught_up: one.standing.is_none_or(|known| known.is_caught_up != Some(false)),
             clock_offset_ms: one.standing.and_then(|known| known.clock_offset_ms).unwrap_or(0),
         };
-        self.node.status().members.into_iter().map(master).collect()
+        let mut masters: Vec<Master> = self.node.status().members.into_iter().map(master).collect();
+        masters.sort_by(|a, b| a.name.cmp(&b.name));
+        masters
     }
 
     /// These are the costly ones, and change slowly.
