@@ -118,7 +118,7 @@ fn of_exit(container: &str, exit: ContainerStateTerminated, events: &[Event]) ->
         "OOMKilled" => Fault::of_pod(Reason::OutOfMemory, exited + ", because it exceeded its memory limit"),
         _ => Fault::of_pod(Reason::CrashLoop, exited),
     };
-    if let Some(probe) = fatal_probe(exit, events) {
+    if let Some(probe) = fatal_probe(container, exit, events) {
         fault.text = format!("{}, after this: {probe}", fault.text);
     }
     Fault { container: container.into(), ..fault }
@@ -130,10 +130,13 @@ fn failed_probe<'a>(events: &[Event<'a>], since: Option<Timestamp>) -> Option<&'
     Some(last.message())
 }
 
-/// The last failure of a liveness or startup probe since that run started.
-fn fatal_probe<'a>(exit: ContainerStateTerminated, events: &[Event<'a>]) -> Option<&'a str> {
+/// The failure of a liveness or startup probe, if the worker has stopped that run because of it.
+fn fatal_probe<'a>(container: &str, exit: ContainerStateTerminated, events: &[Event<'a>]) -> Option<&'a str> {
+    let prefix = format!("Container {container} failed ");
+    let is_kill = |event: &&Event| event.reason() == "Killing" && event.message().starts_with(&prefix);
+    let kill = events.iter().filter(is_kill).rfind(|event| events::time(**event) >= exit.started_at())?;
     let fatal = Vec::from_iter(events.iter().copied().filter(|event| !event.message().starts_with("Readiness")));
-    failed_probe(&fatal, exit.started_at())
+    Some(failed_probe(&fatal, exit.started_at()).unwrap_or(kill.message()))
 }
 
 fn of_container(status: ContainerStatus, events: &[Event]) -> Option<Fault> {
@@ -235,7 +238,8 @@ pub(crate) fn last_crash(pod: Pod, events: &[Event]) -> Option<Fault> {
     statuses(pod).filter(|one| one.ready() != Some(true) && one.state().running().is_set()).find_map(|status| {
         let exit = status.last_state().terminated().present().filter(is_known)?;
         let fault = of_exit(status.name(), exit, events);
-        (fault.reason == Reason::OutOfMemory || is_error(exit) || fatal_probe(exit, events).is_some()).then_some(fault)
+        let is_of_probe = fatal_probe(status.name(), exit, events).is_some();
+        (fault.reason == Reason::OutOfMemory || is_error(exit) || is_of_probe).then_some(fault)
     })
 }
 
@@ -249,7 +253,8 @@ fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now
         return (running_ms < ran_ms + 5_000).then_some(fault);
     }
     let is_of_memory = fault.reason == Reason::OutOfMemory;
-    let is_crash = is_of_memory || fatal_probe(exit, events).is_some() || (n_restarts >= 3 && is_error(exit));
+    let is_of_probe = fatal_probe(status.name(), exit, events).is_some();
+    let is_crash = is_of_memory || is_of_probe || (n_restarts >= 3 && is_error(exit));
     let is_frequent = now.since_ms(created) / n_restarts < RECURRENCE_MAX_MS;
     let is_recent = running_ms < ran_ms.saturating_mul(3).clamp(5 * MINUTE_MS, 24 * HOUR_MS);
     let reason = if is_of_memory { Reason::OutOfMemory } else { Reason::KeepsCrashing };

@@ -167,6 +167,21 @@ fn a_new_leader_keeps_the_problem_of_deleted_evicted_pods() {
 }
 
 #[test]
+fn a_failed_probe_is_a_cause_only_if_it_has_stopped_that_container() {
+    let about = "involvedObject: {uid: web-1}, lastTimestamp: $START";
+    let cause = |kill: &str| {
+        let world = broken(&format!(
+            "{CRASH}\nEvent web-1.1 {{type: Warning, reason: Unhealthy, message: Startup probe failed, {about}}}
+             Event web-1.2 {{type: Normal, reason: Killing, message: {kill}, {about}}}"
+        ));
+        world.alarms()[0].cause.clone()
+    };
+    assert_eq!(cause("Stopping container app"), "app exited with 3");
+    assert_eq!(cause("Container other failed startup probe"), "app exited with 3");
+    assert_eq!(cause("Container app failed startup probe"), "app exited with 3, after this: Startup probe failed");
+}
+
+#[test]
 fn a_past_problem_keeps_its_events_for_seven_days() {
     let event = "Event web-1.1 {type: Warning, reason: BackOff, message: restarting, involvedObject: {uid: web-1}}";
     let mut world = broken(&format!("{CRASH}\n{event}"));
