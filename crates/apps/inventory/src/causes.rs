@@ -10,7 +10,7 @@ use objects::views::{
     ClaimPhase, Event, Ingress, IngressBackend, Object, PersistentVolumeClaim, Pod, PodPhase, Route, Service,
     ServiceType, Workload,
 };
-use objects::{Value, ValueExt, json};
+use objects::{Timestamp, Value, ValueExt, json};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -60,10 +60,25 @@ fn message<'a>(object: &'a Value, ty: &str, status: &str) -> Option<&'a str> {
     found.map(|one| one.message())
 }
 
-pub fn of_pod(pod: &Value, cluster: &Inventory) -> Option<String> {
+fn ordered_events<'a>(pod: &'a Value, cluster: &'a Inventory) -> Vec<Event<'a>> {
     let mut events = Vec::from_iter(events(pod, cluster).map(Event::of));
     events.sort_by_key(|event| event.metadata().resource_version().parse::<u64>().ok());
-    problems::pod::diagnose(Pod::of(pod), &events).cause()
+    events
+}
+
+pub fn of_pod(pod: &Value, cluster: &Inventory) -> Option<String> {
+    problems::pod::diagnose(Pod::of(pod), &ordered_events(pod, cluster)).cause()
+}
+
+/// Whether a workload's problem with this reason has been repaired. All its `pods` are ready.
+pub fn is_repaired<'a>(
+    reason: &str,
+    mut pods: impl Iterator<Item = &'a Value>,
+    cluster: &Inventory,
+    now: Timestamp,
+) -> bool {
+    let relapse = |pod: &Value| problems::pod::relapse(Pod::of(pod), || ordered_events(pod, cluster), now);
+    problems::pod::is_repaired_by_ready_pods(reason) && pods.all(|pod| relapse(pod).is_none())
 }
 
 fn of_workload(workload: &Value, cluster: &Inventory) -> Cause {

@@ -79,6 +79,13 @@ impl Reason {
     }
 }
 
+/// Whether a workload's problem with this reason is repaired once all its pods are ready and none has a `relapse`.
+pub fn is_repaired_by_ready_pods(reason: &str) -> bool {
+    use Reason::*;
+    let all = [CrashLoop, OutOfMemory, ImagePullFailed, ContainerNotStarted, Unschedulable, PodNotStarted, NotReady];
+    all.iter().any(|one| one.as_str() == reason)
+}
+
 impl Fault {
     pub(crate) fn of_pod(reason: Reason, text: impl Into<String>) -> Fault {
         Fault { reason, container: String::new(), text: text.into() }
@@ -263,7 +270,7 @@ fn relapse_of(status: ContainerStatus, events: &[Event], created: Timestamp, now
 
 /// The fault of a container that runs now, but has failed repeatedly, and has not yet outlasted its last run.
 /// Few pods have restarted, so `events` is called only for those.
-pub(crate) fn relapse<'a>(pod: Pod, events: impl FnOnce() -> Vec<Event<'a>>, now: Timestamp) -> Option<Fault> {
+pub fn relapse<'a>(pod: Pod, events: impl FnOnce() -> Vec<Event<'a>>, now: Timestamp) -> Option<Fault> {
     let has_restarted = statuses(pod).any(|one| one.restart_count() >= Some(2));
     if !has_restarted {
         return None;

@@ -11,10 +11,11 @@ use cli_support::output::{Format, print_table};
 use cli_support::problems::{self, List};
 use cli_support::text::printable;
 use cli_support::{eprintln, println};
-use objects::Value;
+use inventory::causes;
 use objects::compose::Condition;
 use objects::problem::Problem;
 use objects::views::{Pod, Workload};
+use objects::{Timestamp, Value};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -68,6 +69,16 @@ fn print_tasks(rows: &[Row]) {
     }
 }
 
+/// The leader keeps a problem open for some seconds after its repair, for example after a rollback.
+fn is_repaired(problem: &Problem, live: LiveState, now: Timestamp) -> bool {
+    let workload = live.own(&object::WORKLOADS).find(|one| object::problem_name(one) == problem.object);
+    workload.is_some_and(|workload| {
+        !object::is_task(workload)
+            && matches!(progress::of(workload, Condition::Ready, live.cluster), Progress::Done(_))
+            && causes::is_repaired(&problem.reason, progress::current_pods(workload, live.cluster), live.cluster, now)
+    })
+}
+
 fn row<'a>(workload: &'a Value, live: LiveState<'a>, problems: &List) -> Row<'a> {
     let (view, service) = (Workload::of(workload), name(workload));
     let replicas =
@@ -110,10 +121,11 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let project = args.scope.project().await?;
     let kinds = [&REMOVED_KINDS[..], &[Kind::Pod, Kind::Event]].concat();
     let access = project.cluster.rest.access();
-    let (read, problems) =
+    let (read, mut problems) =
         tokio::join!(project.read_with_history(&kinds), List::fetch_or_doubt(&access, &project.namespace));
     let (cluster, history) = read?;
     let live = project.live(&cluster);
+    problems.problems.retain(|problem| !is_repaired(problem, live, cli_support::now()));
     let mut rows = Vec::from_iter(live.own(&object::WORKLOADS).map(|workload| row(workload, live, &problems)));
     rows.sort_by_key(|row| row.service);
     let hide = |text: String| history.0.iter().fold(text, |text, release| release.contents.variables.hide(&text));
@@ -146,4 +158,39 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         eprintln!("Release {} is not complete; see `balsa app history`.", last.number);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use compose::release::VERSION;
+    use inventory::Inventory;
+    use objects::json;
+
+    #[test]
+    fn a_complete_rollout_repairs_a_crash_unless_its_pods_keep_failing() {
+        let repaired = |reason: &str, n_ready: u8, n_restarts: u8| {
+            let start = "2027-01-01T00:00:00Z";
+            let metadata = json!({"namespace": "n", "name": "web", "creationTimestamp": start, "annotations": {object::PROJECT: "p", VERSION: "1"}});
+            let spec = json!({"replicas": 1, "selector": {}, "template": {"metadata": metadata}});
+            let counts =
+                json!({"replicas": 1, "updatedReplicas": 1, "readyReplicas": n_ready, "availableReplicas": n_ready});
+            let exit = json!({"terminated": {"exitCode": 3, "startedAt": start, "finishedAt": start}});
+            let container =
+                json!({"restartCount": n_restarts, "state": {"running": {"startedAt": start}}, "lastState": exit});
+            let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "containerStatuses": [container]});
+            let mut cluster = Inventory::from_iter([
+                json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec, "status": counts}),
+                json!({"kind": "Pod", "metadata": metadata, "status": status}),
+            ]);
+            ["Deployment", "Pod"].iter().for_each(|kind| cluster.set_complete(kind, "n"));
+            let problem = json!({"reason": reason, "object": {"kind": "Deployment", "namespace": "n", "name": "web"}});
+            let live = LiveState { project: "p", namespace: "n", cluster: &cluster };
+            is_repaired(&serde_json::from_value(problem).unwrap(), live, Timestamp::parse(start).unwrap())
+        };
+        assert!(repaired("CrashLoop", 1, 0));
+        assert!(!repaired("CrashLoop", 0, 0));
+        assert!(!repaired("CrashLoop", 1, 5));
+        assert!(!repaired("Evicted", 1, 0));
+    }
 }
