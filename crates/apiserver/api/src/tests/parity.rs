@@ -144,6 +144,35 @@ fn a_write_of_the_status_gets_its_defaults() {
 }
 
 #[test]
+fn a_write_of_the_status_adds_and_removes_finalizers() {
+    let mut cluster = Cluster::new();
+    let service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 80, "nodePort": 30_080}]}});
+    cluster.made("services", service.clone());
+    let finalizers = |list: Value| merge("services", "status", json!({"metadata": {"finalizers": list}}));
+    cluster.object(&finalizers(json!(["example.com/a"])));
+    cluster.object(&request(Verb::Delete, "services", "a", Value::Null));
+    let get = request(Verb::Get, "services", "a", Value::Null);
+    assert_eq!(cluster.object(&get).at("metadata.finalizers"), &json!(["example.com/a"]));
+    assert_eq!(cluster.run(&finalizers(json!(["example.com/a", "example.com/b"]))).unwrap_err().code, 422);
+    cluster.object(&finalizers(Value::Null));
+    assert_eq!(cluster.run(&get).unwrap_err().code, 404);
+    // The node port is free again.
+    cluster.made("services", service);
+}
+
+#[test]
+fn a_write_of_the_status_changes_the_owners_of_any_kind_but_a_pod() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    cluster.made("namespaces", json!({}));
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "1"});
+    for (resource, n_owners) in [("pods", 0), ("namespaces", 1)] {
+        let written = cluster.object(&merge(resource, "status", json!({"metadata": {"ownerReferences": [owner]}})));
+        assert_eq!(written.items("metadata.ownerReferences").len(), n_owners, "{resource}");
+    }
+}
+
+#[test]
 fn a_pod_cannot_preempt_if_its_class_must_not() {
     let (mut cluster, mut pod) = (Cluster::new(), pod("a"));
     cluster.made("priorityclasses", json!({"value": 9, "preemptionPolicy": "Never"}));

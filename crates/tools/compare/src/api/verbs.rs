@@ -84,6 +84,17 @@ pub(super) fn steps(resource: &Resource, rng: &mut Rng) -> Vec<Step> {
 }
 
 impl Verbs<'_> {
+    /// Each kind keeps different parts of the metadata in a write to its status.
+    fn metadata_through_status(&self) -> Option<Request> {
+        self.resource.subresources.iter().find(|(subresource, _)| *subresource == "status")?;
+        let metadata = json!({
+            "labels": {"status": "a"}, "annotations": {"status": "a"}, "finalizers": ["example.com/status"],
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "a", "uid": OTHER_UID}],
+        });
+        let request = self.resource.request("patch", &format!("{}/status", name(&self.object)));
+        Some(request.body(json!({"metadata": metadata})).dry_run().about("metadata through the status"))
+    }
+
     fn sequence(&mut self) -> Vec<Request> {
         let second = json!({"metadata": {"name": format!("z{}", name(&self.object)), "labels": {"n": "2"}}});
         let mut requests = vec![
@@ -112,6 +123,7 @@ impl Verbs<'_> {
         for verb in self.rng.some(verbs.repeat(2), 12) {
             requests.push(verb(self));
         }
+        requests.extend(self.metadata_through_status());
         if self.rng.chance(1, 3) {
             requests.push(
                 self.named("patch").body(json!({"metadata": {"finalizers": ["example.com/a"]}})).about("finalizers"),

@@ -139,7 +139,7 @@ fn keep_stored_form(object: &mut Value, old: &Value, current: &Value) {
 fn keep_all_but_status(kind: &Kind, object: &mut Value, old: &Value) {
     let mut asked = std::mem::replace(object, old.clone());
     let (mut asked, mut object) = (Object::edit(&mut asked), Object::edit(object));
-    // Controllers write labels and annotations together with the status.
+    // Controllers write metadata together with the status. A cloud controller adds and removes its finalizer in this way.
     if !kind.id.is_custom() && !GROUPS_WITH_PURE_STATUS.contains(&kind.group) && kind.id != registry::SERVICE_CIDR {
         if kind.id != registry::DEPLOYMENT
             && let Some(labels) = asked.by_ref().metadata().labels().take()
@@ -148,6 +148,11 @@ fn keep_all_but_status(kind: &Kind, object: &mut Value, old: &Value) {
         }
         if let Some(annotations) = asked.by_ref().metadata().annotations().take() {
             object.by_ref().metadata().annotations().set(annotations);
+        }
+        object.by_ref().metadata().finalizers().set_or_remove(asked.by_ref().metadata().finalizers().take());
+        if kind.id != registry::POD {
+            let owners = asked.by_ref().metadata().owner_references().take();
+            object.by_ref().metadata().owner_references().set_or_remove(owners);
         }
     }
     match asked.by_ref().status().take() {
