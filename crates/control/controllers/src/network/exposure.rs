@@ -1,5 +1,6 @@
 //! What the load balancer and ingress controllers share: the nodes that accept outside traffic.
 
+use super::cloud;
 use super::published::{self, Location, Published};
 use edge_config::ports::open_on;
 use objects::kinds::node::{CAPABILITY_NETWORK, has_capability};
@@ -76,15 +77,23 @@ pub(crate) fn is_load_balancer(record: &Record) -> bool {
     record.view::<Service>().spec().type_() == ServiceType::LoadBalancer
 }
 
-pub(crate) fn is_ours(service: Service) -> bool {
+pub(super) fn is_ours(service: Service, has_provider: bool) -> bool {
     service.spec().type_() == ServiceType::LoadBalancer
-        && ["", LOAD_BALANCER_CLASS].contains(&service.spec().load_balancer_class())
+        && match service.spec().load_balancer_class() {
+            "" => !cloud::owns(service, has_provider),
+            class => class == LOAD_BALANCER_CLASS,
+        }
+}
+
+pub(super) fn load_balancers(view: &View) -> impl Iterator<Item = &Arc<Record>> {
+    view.list(registry::SERVICE, "", None).filter(|record| is_load_balancer(record))
 }
 
 /// The LoadBalancer Services of the built-in load balancer.
 pub(crate) fn balanced(view: &View) -> impl Iterator<Item = (&Arc<Record>, Value)> {
-    let candidates = view.list(registry::SERVICE, "", None).filter(|record| is_load_balancer(record));
-    candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(Service::of(service)))
+    let has_provider = cloud::has_provider(view);
+    let candidates = load_balancers(view).map(|record| (record, record.value()));
+    candidates.filter(move |(_, service)| is_ours(Service::of(service), has_provider))
 }
 
 /// When the oldest Ingress that the workers serve was created.

@@ -39,6 +39,11 @@ fn has_node_addresses(service: Service) -> bool {
     !service.status().load_balancer().ingress().is_empty() && pool_addresses(&service.tree()).is_empty()
 }
 
+/// Whether the status lists ports that the Service holds.
+pub(super) fn has_record(service: Service) -> bool {
+    service.status().conditions().find(CONDITION).is_set()
+}
+
 /// The ports that a Service holds and still asks for.
 pub(super) fn of(service: Service) -> Ports {
     let mut ports =

@@ -67,6 +67,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         "metadata": {"namespace": key.namespace, "name": key.name, "annotations": {GATEWAY_ANNOTATION: INGRESS_GATEWAY}},
         "spec": {
             "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ipFamilyPolicy": "PreferDualStack",
+            "loadBalancerClass": objects::kinds::service::LOAD_BALANCER_CLASS,
             "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}],
         },
     });

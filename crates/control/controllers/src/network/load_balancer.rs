@@ -1,6 +1,7 @@
 //! Load balancer controller: gives each LoadBalancer Service an address from the pool and a node that announces it.
 //! Without a pool, a Service gets the addresses of the nodes.
 
+use crate::network::cloud;
 use crate::network::exposure::{self, EntryNode};
 use crate::network::held_ports::{self, set_list};
 use crate::network::published::{Address, Published};
@@ -25,6 +26,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     watches: &[
         (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),
         (registry::NODE, |event, view| all_if(changes_suspicion(event) || held_ports::changes_listeners(event), view)),
+        (registry::NODE, |event, view| all_if(cloud::changes_provider(event), view)),
         (registry::NODE, super::ingress_address::if_proxy_changed),
         (registry::CONFIG_MAP, |event, view| all_if(event.key == network::key(), view)),
         (registry::INGRESS, |event, view| all_if(event.old.is_none() || event.new.is_none(), view)),
@@ -38,7 +40,10 @@ pub(crate) const CONTROLLER: Definition = Definition {
 const COMPONENT: &str = "load-balancer-controller";
 
 fn all_if(condition: bool, view: &View) -> Vec<Key> {
-    exposure::balanced(view).take_while(|_| condition).map(|(record, _)| record.key.clone()).collect()
+    if !condition {
+        return Vec::new();
+    }
+    exposure::load_balancers(view).map(|record| record.key.clone()).collect()
 }
 
 fn changes_suspicion(event: &Event) -> bool {
@@ -70,7 +75,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if service.annotation(ANNOUNCED_BY).is_some() {
         views::Service::edit(&mut service).metadata().annotations().members_mut().remove(ANNOUNCED_BY);
     }
-    if exposure::is_ours(views::Service::of(&old)) {
+    if exposure::is_ours(views::Service::of(&old), cloud::has_provider(view)) {
         let mut held = held_ports::Ports::new();
         let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, views::Service::of(&old), view));
         let addresses = match pool.is_empty() {
@@ -98,9 +103,28 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         } else {
             announce(record, &old, &mut service, &nodes, context, &mut plan);
         }
+    } else if exposure::is_load_balancer(record) {
+        hand_over(&mut service, context);
     }
     plan.put(registry::SERVICE, Some(record), service);
     plan
+}
+
+/// Releases what a Service holds once another controller has claimed it. That controller can have written its address
+/// already, so only the pool's addresses are removed. Those of the nodes serve until it replaces them.
+fn hand_over(service: &mut Value, context: &Context) {
+    held_ports::record(service, &held_ports::Ports::new(), context.now);
+    set_list(service, (UNLISTED_CONDITION, "PrivateAddresses"), "", context.now);
+    if service::pool_addresses(service).is_empty() {
+        return;
+    }
+    service::remove_pool_condition(service);
+    let pool = Settings::of(context.view).load_balancer_pool;
+    let is_pooled = |ip: &str| ip.parse().is_ok_and(|ip| pool.iter().any(|range| range.contains(ip)));
+    let entries = views::Service::of(service).status().load_balancer().ingress();
+    if entries.iter().any(|entry| is_pooled(entry.ip())) {
+        views::Service::edit(service).status().load_balancer().set(json!({}));
+    }
 }
 
 fn status_entry(address: &Address) -> Value {

@@ -1,6 +1,7 @@
 //! Controllers for endpoints, load balancers, Ingresses and Gateways.
 
 pub(crate) mod capabilities;
+mod cloud;
 mod conditions;
 pub(crate) mod endpoints;
 pub(crate) mod exposure;

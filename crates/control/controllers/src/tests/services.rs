@@ -447,3 +447,44 @@ fn a_new_pod_gets_traffic_after_its_first_seconds_unless_it_is_needed() {
     cluster.remove(&Key::new(registry::POD, "default", "p2"));
     assert_eq!(cluster.endpoints("web"), ["10.244.0.3:80 ready serving"]);
 }
+
+fn move_to_cloud(cluster: &mut Cluster, node: &Key) {
+    use objects::kinds::node::{CAPABILITIES, CAPABILITY_CLOUD};
+    let capabilities = format!("{},{CAPABILITY_CLOUD}", cluster.get(node).unwrap().annotation(CAPABILITIES).unwrap());
+    cluster.patch(node, json!({"metadata": {"annotations": {CAPABILITIES: capabilities}}}));
+}
+
+#[test]
+fn with_a_cloud_provider_only_a_service_of_the_built_in_class_gets_an_address() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let node = cluster.entry_node(1);
+    move_to_cloud(&mut cluster, &node);
+    let plain = cluster.service("a", json!({"type": "LoadBalancer"}));
+    let class = objects::kinds::service::LOAD_BALANCER_CLASS;
+    let built_in = cluster.service("b", json!({"type": "LoadBalancer", "loadBalancerClass": class}));
+    assert_eq!((cluster.balanced_at(&plain).len(), cluster.balanced_at(&built_in).len()), (0, 1));
+    cluster.change(&plain, |one| one.set("status.loadBalancer.ingress", json!([{"ip": "203.0.113.9"}])));
+    assert_eq!(cluster.balanced_at(&plain), ["203.0.113.9"]);
+}
+
+#[test]
+fn a_service_keeps_its_address_until_the_cloud_provider_claims_it() {
+    for settings in [json!({}), json!({"loadBalancerPool": "192.0.2.200-192.0.2.200"})] {
+        let mut cluster = Cluster::with_services(settings);
+        let node = cluster.entry_node(1);
+        let service = cluster.service("a", json!({"type": "LoadBalancer"}));
+        let before = cluster.balanced_at(&service);
+        move_to_cloud(&mut cluster, &node);
+        assert!(before.len() == 1 && cluster.balanced_at(&service) == before);
+        cluster.change(&service, |one| {
+            one.set("metadata.finalizers", json!(["service.kubernetes.io/load-balancer-cleanup"]));
+            one.set("status.loadBalancer.ingress", json!([{"ip": "203.0.113.9"}]));
+        });
+        assert_eq!(cluster.balanced_at(&service), ["203.0.113.9"]);
+        let class = objects::kinds::service::LOAD_BALANCER_CLASS;
+        let next = cluster.service("b", json!({"type": "LoadBalancer", "loadBalancerClass": class}));
+        assert_eq!(cluster.balanced_at(&next), before, "the port or the address is free again");
+        cluster.remove(&node);
+        assert_eq!(cluster.balanced_at(&service), ["203.0.113.9"], "the cloud has scaled to zero");
+    }
+}

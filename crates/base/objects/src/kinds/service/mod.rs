@@ -19,7 +19,8 @@ use std::net::IpAddr;
 pub const POOL_CONDITION: &str = "balsa.dev/PoolAddress";
 /// The annotation that names the node that announces a Service's pool addresses.
 pub const ANNOUNCED_BY: &str = "balsa.dev/announced-by";
-/// The `spec.loadBalancerClass` of the built-in load balancer, which also handles Services without a class.
+/// The `spec.loadBalancerClass` of the built-in load balancer, which also handles Services without a class,
+/// unless they are a cloud provider's.
 pub const LOAD_BALANCER_CLASS: &str = "balsa.dev/load-balancer";
 const AFFINITY_TIMEOUT: &str = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
 
