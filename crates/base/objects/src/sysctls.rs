@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster.
 
-pub const SAFE: [&str; 12] = [
+pub const SAFE: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -12,7 +12,9 @@ pub const SAFE: [&str; 12] = [
     "net.ipv4.tcp_keepalive_intvl",
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_notsent_lowat",
     "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_slow_start_after_idle",
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
@@ -62,5 +64,10 @@ mod tests {
             ["net.*", "kernel.sem", "*", "vm.swappiness", "net.*.x"].map(is_allowable),
             [true, true, false, false, false]
         );
+    }
+
+    #[test]
+    fn the_tcp_settings_of_a_pods_own_network_need_no_permission() {
+        assert!(is_allowed("net.ipv4.tcp_notsent_lowat", &[]) && is_allowed("net/ipv4/tcp_slow_start_after_idle", &[]));
     }
 }
