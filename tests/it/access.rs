@@ -230,6 +230,7 @@ fn other_routes() -> Vec<Route> {
         "/livez",
         "/readyz",
         "/metrics",
+        "/apis/metrics.k8s.io/v1/pods",
         "/apis/metrics.k8s.io/v1beta1/nodes",
         "/apis/metrics.k8s.io/v1beta1/pods",
         "/api",

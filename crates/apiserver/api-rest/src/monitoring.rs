@@ -4,22 +4,27 @@ use crate::{RawRequest, json_response, path};
 use authz::{Attributes, Identity};
 use axum::response::Response;
 use front::Front;
-use metering::documents::{self, GROUP, RESOURCES, VERSION};
+use metering::documents::{self, GROUP, RESOURCES, VERSIONS};
 use objects::selector::{FieldSelector, Selector};
 use objects::{Key, KindId, Record, Status, Value, json, registry};
 
 fn group() -> Value {
-    let version = json!({"groupVersion": format!("{GROUP}/{VERSION}"), "version": VERSION});
-    json!({"name": GROUP, "versions": [version], "preferredVersion": version})
+    let versions = VERSIONS.map(|version| json!({"groupVersion": format!("{GROUP}/{version}"), "version": version}));
+    json!({"name": GROUP, "versions": versions, "preferredVersion": versions[0]})
+}
+
+/// A version in the aggregated form of discovery.
+fn discovered(version: &str) -> Value {
+    let resource = |(name, kind, namespaced): (&str, &str, bool)| {
+        let scope = if namespaced { "Namespaced" } else { "Cluster" };
+        json!({"resource": name, "singularResource": "", "scope": scope, "verbs": ["get", "list"], "responseKind": {"group": GROUP, "version": version, "kind": kind}})
+    };
+    json!({"version": version, "freshness": "Current", "resources": RESOURCES.map(resource)})
 }
 
 /// Adds the group to `/apis`, in either of its forms.
 pub(crate) fn listed_in(mut root: Value) -> Value {
-    let resource = |(name, kind, namespaced): (&str, &str, bool)| {
-        let scope = if namespaced { "Namespaced" } else { "Cluster" };
-        json!({"resource": name, "singularResource": "", "scope": scope, "verbs": ["get", "list"], "responseKind": {"group": GROUP, "version": VERSION, "kind": kind}})
-    };
-    let aggregated = json!({"metadata": {"name": GROUP}, "versions": [{"version": VERSION, "freshness": "Current", "resources": RESOURCES.map(resource)}]});
+    let aggregated = json!({"metadata": {"name": GROUP}, "versions": VERSIONS.map(discovered)});
     for (list, entry) in [("groups", group()), ("items", aggregated)] {
         root.get_mut(list).and_then(Value::as_array_mut).into_iter().for_each(|list| list.push(entry.clone()));
     }
@@ -103,21 +108,21 @@ pub(crate) fn serve(
 ) -> Result<Response, Status> {
     let respond = |document: Value| Ok(json_response(200, document.to_string()));
     let unknown = || Status::new(404, "NotFound", "the server could not find the requested resource");
-    let (is_history, rest) = match parts {
+    let (version, rest) = match parts {
         _ if raw.method() != http::Method::GET => return Err(Status::method_not_allowed()),
         ["apis", _] => {
             return respond(
                 json!({"kind": "APIGroup", "apiVersion": "v1", "name": GROUP, "versions": group()["versions"], "preferredVersion": group()["preferredVersion"]}),
             );
         }
-        ["apis", _, VERSION] => {
+        ["apis", _, version] if VERSIONS.contains(version) => {
             let resources = RESOURCES.map(|(name, kind, namespaced)| json!({"name": name, "singularName": "", "kind": kind, "namespaced": namespaced, "verbs": ["get", "list"]}));
             return respond(
-                json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{GROUP}/{VERSION}"), "resources": resources}),
+                json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{GROUP}/{version}"), "resources": resources}),
             );
         }
-        ["apis", _, VERSION, rest @ ..] => (false, rest),
-        ["history", rest @ ..] => (true, rest),
+        ["apis", _, version, rest @ ..] if VERSIONS.contains(version) => (Some(*version), rest),
+        ["history", rest @ ..] => (None, rest),
         _ => return Err(unknown()),
     };
     let (namespace, resource, name) = match *rest {
@@ -130,19 +135,19 @@ pub(crate) fn serve(
     let (kind, group, list) = match resource {
         "nodes" if namespace.is_empty() => (registry::NODE, GROUP, "NodeMetricsList"),
         "pods" => (registry::POD, GROUP, "PodMetricsList"),
-        "horizontalpodautoscalers" if is_history => (registry::AUTOSCALER, "autoscaling", ""),
+        "horizontalpodautoscalers" if version.is_none() => (registry::AUTOSCALER, "autoscaling", ""),
         _ => return Err(unknown()),
     };
     let (usage, now) = (front.workers.usage(), front.now());
-    let show = |record: &Record| match is_history {
-        true => Some(documents::points(record, &usage.read())),
-        false => documents::metrics(record, &usage.read(), now),
+    let show = |record: &Record| match version {
+        None => Some(documents::points(record, &usage.read())),
+        Some(version) => documents::metrics(version, record, &usage.read(), now),
     };
     let mut items = Selection { kind, group, namespace, name }.render(front, sender, raw, show)?;
-    match name {
-        "" if is_history => respond(json!({"items": items})),
-        "" => {
-            respond(json!({"kind": list, "apiVersion": format!("{GROUP}/{VERSION}"), "metadata": {}, "items": items}))
+    match (name, version) {
+        ("", None) => respond(json!({"items": items})),
+        ("", Some(version)) => {
+            respond(json!({"kind": list, "apiVersion": format!("{GROUP}/{version}"), "metadata": {}, "items": items}))
         }
         _ => respond(items.pop().ok_or_else(|| {
             Status::new(
