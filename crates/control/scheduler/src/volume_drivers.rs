@@ -17,13 +17,28 @@ struct Capacity {
     bytes: i64,
 }
 
+/// A CSIDriver.
+#[derive(Debug, PartialEq)]
+struct Declared {
+    tracks_capacity: bool,
+    /// `preventPodSchedulingIfMissing`.
+    is_required: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Drivers {
-    /// Whether each CSIDriver has `storageCapacity`.
-    tracks_capacity: BTreeMap<Key, bool>,
+    declared: BTreeMap<Key, Declared>,
     /// For each CSINode, its drivers and their volume limits.
     nodes: BTreeMap<Key, BTreeMap<String, Option<usize>>>,
     capacities: BTreeMap<Key, Capacity>,
+}
+
+fn declared(record: &Record) -> Declared {
+    let spec = record.view::<CSIDriver>().spec();
+    Declared {
+        tracks_capacity: spec.storage_capacity() == Some(true),
+        is_required: spec.prevent_pod_scheduling_if_missing() == Some(true),
+    }
 }
 
 fn limits(record: &Record) -> BTreeMap<String, Option<usize>> {
@@ -45,23 +60,24 @@ impl Drivers {
     pub(crate) fn update(&mut self, key: &Key, record: Option<&Record>) -> bool {
         use crate::volumes::update;
         match key.kind {
-            registry::CSI_DRIVER => update(
-                &mut self.tracks_capacity,
-                key,
-                record.map(|one| one.view::<CSIDriver>().spec().storage_capacity() == Some(true)),
-            ),
+            registry::CSI_DRIVER => update(&mut self.declared, key, record.map(declared)),
             registry::CSI_NODE => update(&mut self.nodes, key, record.map(limits)),
             _ => update(&mut self.capacities, key, record.map(capacity)),
         }
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.tracks_capacity.keys().chain(self.nodes.keys()).chain(self.capacities.keys())
+        self.declared.keys().chain(self.nodes.keys()).chain(self.capacities.keys())
     }
 
-    /// Whether a driver has registered on any node. A provisioner that is no CSI driver never does.
-    pub(crate) fn is_registered(&self, driver: &str) -> bool {
-        self.nodes.values().any(|drivers| drivers.contains_key(driver))
+    fn declaration(&self, driver: &str) -> Option<&Declared> {
+        self.declared.get(&Key::new(registry::CSI_DRIVER, "", driver))
+    }
+
+    /// Whether pods run only on nodes that have the driver. A provisioner that is no CSI driver never registers on a node.
+    pub(crate) fn is_required(&self, driver: &str) -> bool {
+        self.declaration(driver).is_some_and(|declared| declared.is_required)
+            || self.nodes.values().any(|drivers| drivers.contains_key(driver))
     }
 
     /// `None` if the driver does not run on the node.
@@ -75,7 +91,6 @@ impl Drivers {
                 && one.bytes >= claim.bytes
                 && one.nodes.as_ref().is_some_and(|nodes| nodes.matches(&node.labels))
         };
-        self.tracks_capacity.get(&Key::new(registry::CSI_DRIVER, "", driver)) != Some(&true)
-            || self.capacities.values().any(fits)
+        self.declaration(driver).is_none_or(|declared| !declared.tracks_capacity) || self.capacities.values().any(fits)
     }
 }

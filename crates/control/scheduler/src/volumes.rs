@@ -165,7 +165,7 @@ pub(crate) fn needs<'a>(model: &'a Model, pod: &'a PodInfo) -> Needs<'a> {
     needs.obstacle = claims().find_map(|used| needs.add(model, used).err());
     for used in claims() {
         needs.model = Some(model);
-        if let Some(driver) = storage.driver_of(used).filter(|driver| storage.drivers.is_registered(driver)) {
+        if let Some(driver) = storage.driver_of(used).filter(|driver| storage.drivers.is_required(driver)) {
             needs.by_driver.entry(driver).or_default().insert(&used.claim);
         }
     }

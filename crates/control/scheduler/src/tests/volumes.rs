@@ -39,6 +39,15 @@ fn a_pod_needs_its_driver_and_a_free_attachment() {
 }
 
 #[test]
+fn a_driver_can_keep_pods_pending_until_it_has_registered() {
+    let mut world = world("d", &["p"]);
+    assert_placed(&world, &["p -> "]);
+    let driver = json!({"metadata": {"name": "d"}, "spec": {"preventPodSchedulingIfMissing": true}});
+    world.put(registry::CSI_DRIVER, driver);
+    assert_placed(&world, &["2 node(s) do not run the CSI driver"]);
+}
+
+#[test]
 fn a_driver_that_tracks_capacity_needs_enough_in_the_topology() {
     let mut world = world("d", &["p"]);
     world.put(registry::CSI_DRIVER, json!({"metadata": {"name": "d"}, "spec": {"storageCapacity": true}}));
