@@ -307,3 +307,22 @@ fn only_a_deployment_that_asks_for_it_selects_the_new_host_of_its_volumes() {
         assert_eq!(host(&cluster), expected);
     }
 }
+
+#[test]
+fn a_bound_claim_shows_since_when_it_is_unused() {
+    let mut cluster = Cluster::new();
+    cluster.volume("v", "2Gi", json!({}));
+    let claim = cluster.claim(json!({"storageClassName": ""}));
+    let unused = |cluster: &mut Cluster| {
+        let object = cluster.settle().get(&claim).unwrap();
+        let condition = objects::views::Object::of(&object).status().conditions().find("Unused");
+        (condition.status().as_str().to_string(), condition.last_transition_time().unwrap())
+    };
+    let (status, bound_at) = unused(&mut cluster);
+    assert_eq!(status, "True");
+    let pod = cluster.later(5_000).pod("p", json!({"spec": {"volumes": [claimed()]}}));
+    assert_eq!(unused(&mut cluster).0, "False", "the pod has no node yet");
+    cluster.later(5_000).change(&pod, |pod| pod.set("status.phase", "Succeeded"));
+    let (status, since) = unused(&mut cluster);
+    assert!(status == "True" && since.since_ms(bound_at) >= 10_000);
+}

@@ -323,6 +323,7 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
         .status()
         .access_modes()
         .set(PersistentVolume::of(&volume).spec().access_modes().to_value());
+    super::unused::update(record, &mut claim, context);
     let mut together = Plan::default();
     together.put(stored.key.kind, Some(stored), volume);
     together.put(record.key.kind, Some(record), claim);

@@ -12,6 +12,7 @@ pub(crate) mod ephemeral;
 mod missing;
 mod placement;
 pub(crate) mod snapshots;
+mod unused;
 pub(crate) mod volumes;
 
 use crate::{Context, Definition, Plan};
