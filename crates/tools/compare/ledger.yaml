@@ -523,10 +523,6 @@
   - '^admission PersistentVolumeClaim .*(reviews\.validating\.object\.status\.phase: absent != "Pending"|policy\.object\.status: "set" != \{"phase":"set"\})$'
 
 - ground: unsupported
-  reason: Only a sidecar can have its own `restartPolicy`
-  matches:
-  - 'code: 20[01] != 422 \(\) .*containers\[\d+\]\.restartPolicy: Forbidden: may not be set for non-init'
-- ground: unsupported
   reason: The only built-in signer is `kubernetes.io/kube-apiserver-client`
   matches:
   - 'extra warning: spec\.signerName: the masters sign only for'
@@ -555,7 +551,7 @@
   - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
 - ground: unsupported
   reason: A feature that is *not supported* returns an error
-  matches: ['code: 20[01] != 422 \(\) .*(Unsupported value: "(windows|hugepages-\w+)"|\.(resourceClaims|schedulingGroup|claims|fileKeyRef|restartPolicyRules|clusterTrustBundle|podCertificate): Forbidden)']
+  matches: ['code: 20[01] != 422 \(\) .*(Unsupported value: "(windows|hugepages-\w+)"|\.(resourceClaims|schedulingGroup|claims|fileKeyRef|clusterTrustBundle|podCertificate): Forbidden)']
 - ground: unsupported
   reason: The ComponentStatus list is empty
   matches:
@@ -566,6 +562,9 @@
   reason: a ServiceCIDR's status is written only through `/status`
   matches:
   - '^fields ServiceCIDR \| \w+ ServiceCIDR\.status=.* \| body\.status\.'
+- ground: version
+  reason: a container can have its own `restartPolicy` and `restartPolicyRules`
+  matches: ['(Container\.restartPolicy|ContainerRestartRule)\w*[.=].* \| (code: 422 != 20[01] |.*restartPolicy)']
 - ground: version
   reason: mutating admission policies are served in `v1`
   matches:

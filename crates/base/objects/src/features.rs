@@ -22,6 +22,8 @@ pub enum Feature {
     StrictGroups,
     SeLinux,
     StopSignal,
+    /// `restartPolicyRules`, and the `restartPolicy` of a container that is no sidecar.
+    RestartRules,
     /// Inline CSI volumes and raw block devices.
     VolumeDrivers,
     /// The annotations of `compose` that read the image.
@@ -51,6 +53,7 @@ impl Feature {
             Feature::StrictGroups => "strict-groups".into(),
             Feature::SeLinux => "selinux".into(),
             Feature::StopSignal => "stop-signal".into(),
+            Feature::RestartRules => "restart-rules".into(),
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::ImageContents => "image-contents".into(),
             Feature::FileImages => "file-images".into(),
@@ -74,6 +77,7 @@ impl fmt::Display for Feature {
             Feature::StrictGroups => f.write_str("supplementalGroupsPolicy: Strict (needs containerd 2.0)"),
             Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
             Feature::StopSignal => f.write_str("stopSignal (needs a worker with containerd)"),
+            Feature::RestartRules => f.write_str("a container's restartPolicy or its rules (needs Balsa 0.7)"),
             Feature::VolumeDrivers => f.write_str("csi volumes and volumeDevices (needs a worker with containerd)"),
             Feature::ImageContents => f.write_str("users and volumes from the image (needs a worker with containerd)"),
             Feature::FileImages => {
@@ -131,6 +135,7 @@ pub fn of_spec(pod: Pod) -> Vec<Feature> {
             containers.iter().any(|container| is_built_in(container.image()))
                 || volumes.iter().any(|volume| is_built_in(volume.image().reference())),
         ),
+        (Feature::RestartRules, crate::kinds::restart_rules::are_used(spec)),
         (Feature::StopSignal, containers.iter().any(|container| !container.lifecycle().stop_signal().is_empty())),
     ];
     uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
@@ -176,6 +181,7 @@ mod tests {
             (json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}), Feature::StrictGroups),
             (container(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})), Feature::SeLinux),
             (container(json!({"lifecycle": {"stopSignal": "SIGQUIT"}})), Feature::StopSignal),
+            (container(json!({"restartPolicy": "Never"})), Feature::RestartRules),
         ] {
             assert_eq!(of_spec(Pod::of(&json!({"spec": spec}))), [expected]);
         }

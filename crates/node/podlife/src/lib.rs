@@ -13,6 +13,7 @@ mod images;
 pub mod pressure;
 mod probes;
 pub mod resize;
+mod restart_policy;
 pub mod shutdown;
 mod status;
 #[cfg(test)]
@@ -26,9 +27,9 @@ pub use probes::{Answer, ProbeKind, ProbeState, answered};
 pub use status::MESSAGE_MAX;
 
 use objects::kinds::pod::is_sidecar;
-use objects::views::Pod;
+use objects::views::{ContainerStatus, Pod, RestartPolicy};
 use objects::{Quantity, Timestamp, Value, ValueExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stdx::Backoff;
 
 /// Kubernetes' restart and pull back-off: 10 s doubling to 5 min, forgiven after 10 min of running.
@@ -121,6 +122,8 @@ pub struct Memory {
     /// Containers that were stopped because of a failure, by ID, and since when. An exit code of 0 does not mean that
     /// their work is done. The caller stores this, for `Memory::resumed`.
     pub interrupted: BTreeMap<String, Timestamp>,
+    /// The IDs of the attempts from before a restart of all containers.
+    superseded: BTreeSet<String>,
     started: Option<Timestamp>,
     /// When the grace of a pod that is deleted is over.
     leaves: Option<Timestamp>,
@@ -260,6 +263,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     if memory.started.is_none() {
         probes::resume(pod, world, memory);
         ending::resume(Pod::of(pod), memory);
+        restart_policy::resume(Pod::of(pod), memory);
         reset_back_off(world, memory);
     }
     let started = memory.started.or_else(|| Timestamp::parse(pod.text("status.startTime"))).unwrap_or(now);
@@ -270,6 +274,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     memory.hooks.retain(|(id, _), _| known(id));
     memory.ending.retain(|id, _| known(id));
     memory.sizes.replaced.retain(known);
+    memory.superseded.retain(known);
     ending::forget_uninterrupted(world, memory);
     let is_ending =
         |id: &String| world.containers.iter().any(|container| container.id == *id && must_be_stopped(container));
@@ -429,8 +434,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
             return;
         }
         // Everything ran, ended or got lost, and nothing runs twice.
-        None if containers(pod)
-            .all(|(container, _)| is_sidecar(container) || first_attempt(pod, container.text("name")).is_none()) =>
+        None if containers(pod).all(|(container, is_init)| {
+            (is_init && is_sidecar(container)) || first_attempt(pod, container.text("name")).is_none()
+        }) =>
         {
             return;
         }
@@ -447,6 +453,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
     }
     resize::run(pod, world, memory, now, step);
     note_changed_images(pod, world, memory);
+    if restart_policy::stop_superseded(Pod::of(pod), world, memory, now, step) {
+        return;
+    }
     let mut inits_done = true;
     // A container whose postStart hook is not done holds up those that have yet to start.
     let mut held = false;
@@ -458,8 +467,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         let latest = world.latest(name);
         if is_init && is_sidecar(container) {
             // Once the next container has started, a sidecar that restarts holds nothing up.
-            let mut later = containers(pod).skip_while(|(other, _)| other.text("name") != name).skip(1);
-            let is_passed = later.any(|(other, _)| world.latest(other.text("name")).is_some());
+            let later = containers(pod).skip_while(|(other, _)| other.text("name") != name).skip(1);
+            let mut attempts = later.filter_map(|(other, _)| world.latest(other.text("name")));
+            let is_passed = attempts.any(|attempt| !memory.superseded.contains(&attempt.id));
             if !run_sidecar(pod, container, latest, memory, now, step) && !is_passed {
                 break;
             }
@@ -487,7 +497,8 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
                 inits_done &= !is_init;
                 start(container, created.attempt, memory, now, step);
             }
-            Some(Observed { state: State::Exited { code: 0, .. }, .. }) if is_init => {}
+            Some(Observed { state: State::Exited { code: 0, .. }, id, .. })
+                if is_init && !memory.superseded.contains(id) => {}
             Some(ended) if memory.sizes.replaced.contains(&ended.id) => {
                 start(container, ended.attempt + 1, memory, now, step);
             }
@@ -618,10 +629,12 @@ fn next_sandbox(pod: &Value) -> u32 {
 fn first_attempt(pod: &Value, name: &str) -> Option<u32> {
     let ran = status::old_status(pod, name).filter(|old| !old.text("containerID").is_empty());
     let is_init = pod.items("spec.initContainers").iter().any(|container| container.text("name") == name);
-    let always = pod.items("spec.initContainers").iter().any(|init| init.text("name") == name && is_sidecar(init));
-    match (ran, if always { "Always" } else { pod.text("spec.restartPolicy") }) {
-        (Some(_), "Never") => None,
-        (Some(_), "OnFailure") if !is_init && has_succeeded(pod, name) => None,
+    match (ran, restart_policy::of(Pod::of(pod), name)) {
+        (Some(old), _) if restart_policy::has_rule_for_lost(Pod::of(pod), ContainerStatus::of(old)) => {
+            Some(ContainerStatus::of(old).restart_count().unwrap_or(0) as u32 + 1)
+        }
+        (Some(_), RestartPolicy::Never) => None,
+        (Some(_), RestartPolicy::OnFailure) if !is_init && has_succeeded(pod, name) => None,
         (ran, _) => Some(ran.and_then(|old| old.at("restartCount").as_u64()).map_or(0, |n| n as u32 + 1)),
     }
 }
@@ -636,7 +649,7 @@ fn may_still_run(pod: &Value, world: &World, memory: &Memory) -> bool {
     if cannot_initialize(pod, world, memory) {
         return false;
     }
-    containers(pod).filter(|(container, _)| !is_sidecar(container)).any(|(container, is_init)| {
+    containers(pod).filter(|(container, is_init)| !is_init || !is_sidecar(container)).any(|(container, is_init)| {
         world
             .latest(container.text("name"))
             .is_none_or(|latest| is_running(latest) || restarts(pod, is_init, latest, memory))
@@ -647,17 +660,15 @@ fn may_still_run(pod: &Value, world: &World, memory: &Memory) -> bool {
 fn cannot_initialize(pod: &Value, world: &World, memory: &Memory) -> bool {
     let inits = pod.items("spec.initContainers").iter().filter(|init| !is_sidecar(init));
     let mut attempts = inits.filter_map(|init| world.latest(init.text("name")));
-    pod.text("spec.restartPolicy") == "Never" && attempts.any(|attempt| memory.interrupted.contains_key(&attempt.id))
+    attempts.any(|attempt| memory.interrupted.contains_key(&attempt.id) && !restarts(pod, true, attempt, memory))
 }
 
 fn restarts(pod: &Value, is_init: bool, ended: &Observed, memory: &Memory) -> bool {
-    let has_failed =
-        !matches!(ended.state, State::Exited { code: 0, .. }) || memory.interrupted.contains_key(&ended.id);
-    match pod.text("spec.restartPolicy") {
-        "Never" => false,
-        "OnFailure" => has_failed,
-        _ => !is_init || has_failed,
-    }
+    // An attempt that is still being stopped counts as killed.
+    let code = if let State::Exited { code, .. } = ended.state { code } else { 137 };
+    let has_failed = code != 0 || memory.interrupted.contains_key(&ended.id);
+    memory.superseded.contains(&ended.id)
+        || restart_policy::applies(Pod::of(pod), &ended.name, is_init, code.into(), has_failed)
 }
 
 fn retry_at(failure: &Failure) -> Timestamp {

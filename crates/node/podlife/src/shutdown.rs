@@ -49,7 +49,10 @@ pub(crate) fn stop(pod: Pod, world: &World, until: Timestamp, memory: &mut Memor
     let own = now.plus_secs(grace(&pod.tree())).min(until);
     let leaves = *memory.leaves.insert(memory.leaves.map_or(own, |known| known.min(own)));
     if world.containers.iter().any(must_be_stopped) {
-        if pod.spec().restart_policy() != RestartPolicy::Always && memory.evicted.is_none() {
+        let mut running = world.containers.iter().filter(|container| must_be_stopped(container));
+        let can_finish = pod.spec().restart_policy() != RestartPolicy::Always
+            || running.any(|container| crate::restart_policy::of(pod, &container.name) != RestartPolicy::Always);
+        if can_finish && memory.evicted.is_none() {
             crate::evict(MESSAGE, true, memory);
         }
         stop_all(&pod.tree(), world, ((leaves.since_ms(now) + 999) / 1000).max(1), memory, now, step);

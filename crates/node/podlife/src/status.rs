@@ -2,8 +2,9 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle.
 
-use crate::{BACKOFF, Memory, Observed, State, World, containers, hooks, probes, resize, restarts};
+use crate::{BACKOFF, Memory, Observed, State, World, containers, hooks, probes, resize, restart_policy, restarts};
 use objects::kinds::pod::is_sidecar;
+use objects::views::{ContainerStatus, Pod, RestartPolicy};
 use objects::{Timestamp, Value, ValueExt, json};
 
 /// What the cluster remembers of a container.
@@ -80,7 +81,7 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             (Some(failure), _) => failed(failure, container),
             // What has ended stays ended; what ran and is gone ended somehow.
             (None, Some(old)) if !old.at("state.terminated").is_null() => old.at("state").clone(),
-            (None, Some(old)) if pod.text("spec.restartPolicy") == "Never" && !is_sidecar => json!({"terminated": {
+            (None, Some(old)) if crate::first_attempt(pod, name).is_none() => json!({"terminated": {
                 "exitCode": 137, "reason": "ContainerStatusUnknown", "containerID": old.text("containerID"),
                 "message": "The container could not be located when the pod was deleted.  The container used to be Running",
             }}),
@@ -117,11 +118,12 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             // A container that is about to be restarted takes its pod out of the Services first.
             let is_leaving = memory.halt.is_some()
                 || !world.has_ready_sandbox()
+                || memory.superseded.contains(&latest.id)
                 || (memory.is_selected && !deleting && memory.ending.contains_key(&latest.id));
             status["ready"] = (!is_init && !is_leaving && probes::is_ready(container, &latest.id, memory)).into();
         }
         State::Exited { code, .. } => {
-            let ended = terminated(pod, latest).expect("it exited");
+            let mut ended = terminated(pod, latest).expect("it exited");
             let again = match is_sidecar {
                 _ if memory.halt.is_some() => false,
                 true => {
@@ -135,9 +137,14 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             let is_replaced =
                 memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
             // As `terminated`, it would count as complete.
-            let can_complete = is_init || pod.text("spec.restartPolicy") == "OnFailure";
+            let can_complete = is_init || restart_policy::of(Pod::of(pod), name) == RestartPolicy::OnFailure;
             let is_unfinished = again && can_complete && *code == 0 && memory.interrupted.contains_key(&latest.id);
-            if let Some(failure) = failure.filter(|_| again || is_replaced) {
+            if again && memory.superseded.contains(&latest.id) {
+                let superseded = || waiting(restart_policy::SUPERSEDED, restart_policy::SUPERSEDED_MESSAGE);
+                status["state"] = failure.map_or_else(superseded, |failure| failed(failure, container));
+                ended["reason"] = restart_policy::SUPERSEDED.into();
+                status["lastState"] = json!({"terminated": ended});
+            } else if let Some(failure) = failure.filter(|_| again || is_replaced) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
             } else if is_replaced || (is_unfinished && latest.attempt == 0) {
@@ -209,10 +216,13 @@ fn phase(pod: &Value, inits: &[Value], mains: &[Value]) -> &'static str {
         ended.or(status.at("lastState.terminated.exitCode").as_i64())
     };
     let is = |status: &Value, state: &str| status.at("state").get(state).is_some();
-    let never = pod.text("spec.restartPolicy") == "Never";
     let deleting = !pod.at("metadata.deletionTimestamp").is_null();
     let ended = |status: &Value| status.at("state.terminated.exitCode").as_i64();
-    if never && inits.iter().any(|init| ended(init).is_some_and(|code| code != 0)) {
+    let is_final = |status: &Value, is_init: bool| {
+        let name = ContainerStatus::of(status).name();
+        ended(status).is_some_and(|code| !restart_policy::applies(Pod::of(pod), name, is_init, code, code != 0))
+    };
+    if inits.iter().any(|init| ended(init) != Some(0) && is_final(init, true)) {
         return "Failed";
     }
     let ever = |status: &Value| is(status, "running") || code(status).is_some();
@@ -228,25 +238,12 @@ fn phase(pod: &Value, inits: &[Value], mains: &[Value]) -> &'static str {
         return "Running";
     }
     let all_zero = mains.iter().all(|status| code(status) == Some(0));
-    let all_ended = mains.iter().all(|status| ended(status).is_some());
-    match pod.text("spec.restartPolicy") {
-        _ if deleting && all_ended => {
-            if all_zero {
-                "Succeeded"
-            } else {
-                "Failed"
-            }
-        }
-        "Never" if all_ended => {
-            if all_zero {
-                "Succeeded"
-            } else {
-                "Failed"
-            }
-        }
-        "OnFailure" if all_zero && all_ended => "Succeeded",
-        _ if mains.iter().any(ever) => "Running",
-        _ => "Pending",
+    let is_over = mains.iter().all(|status| if deleting { ended(status).is_some() } else { is_final(status, false) });
+    match is_over {
+        true if all_zero => "Succeeded",
+        true => "Failed",
+        false if mains.iter().any(ever) => "Running",
+        false => "Pending",
     }
 }
 
@@ -315,6 +312,7 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         }
     }
     let mut conditions = conditions(pod, world, phase, [&plain_inits, &sidecars, &mains], now);
+    conditions.extend(restart_policy::condition(Pod::of(pod), world, memory, now));
     if memory.is_disrupted {
         let old = pod.items("status.conditions").iter().find(|old| old.text("reason") == "TerminationByKubelet");
         conditions.push(old.cloned().unwrap_or_else(|| json!({"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": memory.evicted, "lastTransitionTime": now.rfc3339()})));

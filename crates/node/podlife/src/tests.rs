@@ -10,6 +10,7 @@ mod images;
 mod inits;
 mod probes;
 mod resizing;
+mod restart_rules;
 mod restarts;
 mod sandboxes;
 mod shutdown;

@@ -5,6 +5,7 @@
 use super::handler;
 use super::volume::config_key;
 use crate::validate::{dns_label, in_range, label_value, one_of, qualified_name, too_many_bytes};
+use crate::views::Container;
 use crate::{FieldErrors, Quantity, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -358,10 +359,6 @@ fn container(container: &Value, base: &str, around: &Surroundings, errors: &mut 
     }
     one_of(container, base, "imagePullPolicy", PULL_POLICIES, errors);
     one_of(container, base, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
-    if !container.items("restartPolicyRules").is_empty() {
-        errors
-            .forbidden(format!("{base}.restartPolicyRules"), "restart rules per exit code are not supported by Balsa");
-    }
     ports(container, base, around, errors);
     environment(container, base, errors);
     resources(container, base, errors);
@@ -413,17 +410,9 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
 }
 
 fn what_the_list_forbids(container: &Value, list: &str, path: &str, errors: &mut FieldErrors) {
-    if list == "containers" {
-        if !container.at("restartPolicy").is_null() {
-            errors.forbidden(format!("{path}.restartPolicy"), "may not be set for non-init containers");
-        }
+    super::restart_rules::validate(Container::of(container), path, errors);
+    if list == "containers" || super::pod::is_sidecar(container) {
         return;
-    }
-    match container.text("restartPolicy") {
-        "" => {}
-        // A sidecar may have probes and hooks.
-        "Always" => return,
-        _ => one_of(container, path, "restartPolicy", &["Always"], errors),
     }
     for field in ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle"] {
         if !container.at(field).is_null() {

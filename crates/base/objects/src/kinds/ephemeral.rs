@@ -17,6 +17,7 @@ pub(super) fn validate(container: &Value, spec: &Value, path: &str, errors: &mut
         "startupProbe",
         "resizePolicy",
         "restartPolicy",
+        "restartPolicyRules",
     ];
     for field in
         fields.iter().filter(|field| ![json!(null), json!({}), json!([]), json!("")].contains(container.at(field)))

@@ -39,6 +39,7 @@ pub mod problem;
 pub mod quota;
 pub mod rbac;
 pub mod replication_controller;
+pub mod restart_rules;
 pub mod runtime_class;
 pub mod security;
 pub mod service;

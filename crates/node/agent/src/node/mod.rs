@@ -289,6 +289,7 @@ pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, ha
         (Feature::ImageContents, runtime.copies),
         (Feature::FileImages, runtime.copies && options.image_source.is_some()),
         (Feature::HiddenWords, true),
+        (Feature::RestartRules, true),
         (Feature::VolumeCopies, runtime.copies),
         (Feature::BuiltInImages, options.image_source.is_some()),
     ];
