@@ -551,7 +551,7 @@
   - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
 - ground: unsupported
   reason: A feature that is *not supported* returns an error
-  matches: ['code: 20[01] != 422 \(\) .*(Unsupported value: "(windows|hugepages-\w+)"|\.(resourceClaims|schedulingGroup|claims|fileKeyRef|clusterTrustBundle|podCertificate): Forbidden)']
+  matches: ['code: 20[01] != 422 \(\) .*(Unsupported value: "(windows|hugepages-\w+)"|\.(resourceClaims|schedulingGroup|claims|clusterTrustBundle|podCertificate): Forbidden)']
 - ground: unsupported
   reason: The ComponentStatus list is empty
   matches:
@@ -565,6 +565,9 @@
 - ground: version
   reason: a container can have its own `restartPolicy` and `restartPolicyRules`
   matches: ['(Container\.restartPolicy|ContainerRestartRule)\w*[.=].* \| (code: 422 != 20[01] |.*restartPolicy)']
+- ground: version
+  reason: a variable can come from `fileKeyRef`
+  matches: ['(EnvVarSource\.fileKeyRef|FileKeySelector\.).* \| (code: 422 != 20[01] |.*(fileKeyRef|valueFrom))']
 - ground: version
   reason: mutating admission policies are served in `v1`
   matches:

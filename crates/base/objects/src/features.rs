@@ -24,6 +24,8 @@ pub enum Feature {
     StopSignal,
     /// `restartPolicyRules`, and the `restartPolicy` of a container that is no sidecar.
     RestartRules,
+    /// `fileKeyRef`.
+    EnvFiles,
     /// Inline CSI volumes and raw block devices.
     VolumeDrivers,
     /// The annotations of `compose` that read the image.
@@ -54,6 +56,7 @@ impl Feature {
             Feature::SeLinux => "selinux".into(),
             Feature::StopSignal => "stop-signal".into(),
             Feature::RestartRules => "restart-rules".into(),
+            Feature::EnvFiles => "env-files".into(),
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::ImageContents => "image-contents".into(),
             Feature::FileImages => "file-images".into(),
@@ -78,6 +81,7 @@ impl fmt::Display for Feature {
             Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
             Feature::StopSignal => f.write_str("stopSignal (needs a worker with containerd)"),
             Feature::RestartRules => f.write_str("a container's restartPolicy or its rules (needs Balsa 0.7)"),
+            Feature::EnvFiles => f.write_str("fileKeyRef (needs Balsa 0.7)"),
             Feature::VolumeDrivers => f.write_str("csi volumes and volumeDevices (needs a worker with containerd)"),
             Feature::ImageContents => f.write_str("users and volumes from the image (needs a worker with containerd)"),
             Feature::FileImages => {
@@ -110,7 +114,9 @@ pub fn of_spec(pod: Pod) -> Vec<Feature> {
     let has_sub_path = |mount: &VolumeMount| !mount.sub_path().is_empty() || !mount.sub_path_expr().is_empty();
     let labels = containers.iter().map(|container| container.security_context().se_linux_options());
     let mut labels = labels.chain([spec.security_context().se_linux_options()]).flat_map(|options| options.members());
+    let mut variables = containers.iter().flat_map(|container| container.env());
     let uses = [
+        (Feature::EnvFiles, variables.any(|variable| variable.value_from().file_key_ref().is_set())),
         (Feature::PodResources, crate::resources::has_pod_level(spec)),
         (Feature::UserNamespaces, spec.host_users() == Some(false)),
         (Feature::ImageVolumes, !images.is_empty()),
@@ -182,6 +188,7 @@ mod tests {
             (container(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})), Feature::SeLinux),
             (container(json!({"lifecycle": {"stopSignal": "SIGQUIT"}})), Feature::StopSignal),
             (container(json!({"restartPolicy": "Never"})), Feature::RestartRules),
+            (container(json!({"env": [{"valueFrom": {"fileKeyRef": {"key": "A"}}}]})), Feature::EnvFiles),
         ] {
             assert_eq!(of_spec(Pod::of(&json!({"spec": spec}))), [expected]);
         }

@@ -42,6 +42,7 @@ const HOST_NAME_BYTES_MAX: usize = 64;
 /// What a container's rules need to know of its pod.
 pub(super) struct Surroundings<'a> {
     pub(super) volumes: BTreeSet<&'a str>,
+    pub(super) empty_dirs: BTreeSet<&'a str>,
     pub(super) host_network: bool,
     /// What its containers have to end, in seconds.
     pub(super) grace_s: i64,
@@ -216,11 +217,9 @@ pub(super) fn resource_reference(reference: &Value, path: &str, errors: &mut Fie
 
 fn variable_source(variable: &Value, path: &str, errors: &mut FieldErrors) {
     let from = variable.at("valueFrom");
-    let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef"];
+    let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
     let n_sources = sources.iter().filter(|source| !from.at(source).is_null()).count();
-    if !from.at("fileKeyRef").is_null() {
-        errors.forbidden(format!("{path}.fileKeyRef"), "environment variables from files are not supported by Balsa");
-    } else if n_sources == 0 {
+    if n_sources == 0 {
         let why =
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`";
         errors.invalid(path, &json!(""), why);
@@ -247,6 +246,36 @@ fn variable_source(variable: &Value, path: &str, errors: &mut FieldErrors) {
     }
     if !from.at("resourceFieldRef").is_null() {
         resource_reference(from.at("resourceFieldRef"), &format!("{path}.resourceFieldRef"), errors);
+    }
+}
+
+/// The variables of a container that come from a file in an `emptyDir`.
+fn file_references(container: Container, base: &str, around: &Surroundings, errors: &mut FieldErrors) {
+    for (i, variable) in container.env().iter().enumerate() {
+        let reference = variable.value_from().file_key_ref();
+        if !reference.is_set() {
+            continue;
+        }
+        let at = |field: &str| format!("{base}.env[{i}].valueFrom.fileKeyRef.{field}");
+        match reference.key() {
+            "" => errors.required(at("key"), ""),
+            key => variable_name(&key.into(), at("key"), errors),
+        }
+        match reference.volume_name() {
+            "" => errors.required(at("volumeName"), ""),
+            name if around.empty_dirs.contains(name) => {}
+            name if around.volumes.contains(name) => {
+                errors.invalid(at("volumeName"), &name.into(), "referenced volume must be of type emptyDir");
+            }
+            name => errors.not_found(at("volumeName"), &name.into()),
+        }
+        match reference.path() {
+            "" => errors.required(at("path"), ""),
+            path if path.split('/').any(|part| part == "..") => {
+                errors.invalid(at("path"), &path.into(), "must not contain '..'");
+            }
+            _ => {}
+        }
     }
 }
 
@@ -361,6 +390,7 @@ fn container(container: &Value, base: &str, around: &Surroundings, errors: &mut 
     one_of(container, base, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
     ports(container, base, around, errors);
     environment(container, base, errors);
+    file_references(Container::of(container), base, around, errors);
     resources(container, base, errors);
     mounts(container, base, around, errors);
     for field in ["livenessProbe", "readinessProbe", "startupProbe"] {

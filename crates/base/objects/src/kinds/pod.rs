@@ -7,7 +7,7 @@ use super::{age, node, or_none, placement, security, volume};
 use crate::json::differences;
 use crate::meaning::meaning;
 use crate::validate::{in_range, non_negative, one_of};
-use crate::views::PodSpec;
+use crate::views::{EnvVarSource, PodSpec};
 use crate::{FieldErrors, Map, Quantity, Timestamp, Value, ValueExt, json, time, validate};
 use std::collections::BTreeSet;
 
@@ -51,6 +51,9 @@ fn default_pull_policy(image: &str) -> &'static str {
 fn default_field_reference(source: &mut Value) {
     if !source.at("fieldRef").is_null() {
         source.default_to("fieldRef.apiVersion", "v1");
+    }
+    if EnvVarSource::of(source).file_key_ref().is_set() {
+        EnvVarSource::edit(source).file_key_ref().optional().set_default(false);
     }
 }
 
@@ -183,8 +186,10 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 
 /// Validates a pod spec at `base` (`spec`, or `spec.template.spec`).
 pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
+    let empty_dirs = PodSpec::of(spec).volumes().iter().filter(|volume| volume.empty_dir().is_set());
     let around = Surroundings {
         volumes: volume::volumes(spec, base, errors),
+        empty_dirs: empty_dirs.map(|volume| volume.name()).collect(),
         host_network: spec.at("hostNetwork") == true,
         grace_s: spec.at("terminationGracePeriodSeconds").as_i64().unwrap_or(30),
     };

@@ -290,6 +290,7 @@ pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, ha
         (Feature::FileImages, runtime.copies && options.image_source.is_some()),
         (Feature::HiddenWords, true),
         (Feature::RestartRules, true),
+        (Feature::EnvFiles, true),
         (Feature::VolumeCopies, runtime.copies),
         (Feature::BuiltInImages, options.image_source.is_some()),
     ];

@@ -1,7 +1,9 @@
 //! What a container is given besides volumes and names: environment variables and identity, from the pod
 //! and what it refers to.
 
+use super::env_files::EnvFiles;
 use crate::assigned::sources::{Missing, Sources, texts};
+use objects::views::EnvVarSource;
 use objects::{Quantity, Value, ValueExt};
 use runtime::{AppArmor, ContainerSpec};
 use std::collections::BTreeMap;
@@ -88,13 +90,16 @@ fn as_text(variable: &str, value: Vec<u8>) -> Result<String, Missing> {
     })
 }
 
-/// The environment of a container: `env`, followed by the container's own variables, which override it.
+/// The environment of a container: `env`, followed by the container's own variables, which override it. `volumes` is
+/// the directory of the pod's volumes. This blocks if a variable comes from a file.
 pub(crate) fn variables_after(
     mut env: Vec<(String, String)>,
     sources: &Sources,
     container: &Value,
+    volumes: &Path,
 ) -> Result<Vec<(String, String)>, Missing> {
     let mut scope = Scope::of(&env);
+    let mut files = EnvFiles::new(volumes);
     for from in container.items("envFrom") {
         for (field, kind) in [("configMapRef", "ConfigMap"), ("secretRef", "Secret")] {
             let reference = from.at(field);
@@ -128,6 +133,9 @@ pub(crate) fn variables_after(
                 Some(value) => as_text(&name, value)?,
                 None => continue,
             }
+        } else if EnvVarSource::of(from).file_key_ref().is_set() {
+            let Some(value) = files.value(EnvVarSource::of(from).file_key_ref())? else { continue };
+            value
         } else if !from.at("fieldRef").is_null() {
             sources.field(from.text("fieldRef.fieldPath"))
         } else if !from.at("resourceFieldRef").is_null() {
@@ -240,7 +248,11 @@ mod tests {
         let container = objects::json!({"env": Vec::from_iter(doubling)});
         let assignment = crate::Assignment::default();
         let sources = Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
-        assert!(variables_after(Vec::new(), &sources, &container).unwrap_err().contains("larger than 6 MiB"));
+        assert!(
+            variables_after(Vec::new(), &sources, &container, Path::new("/none"))
+                .unwrap_err()
+                .contains("larger than 6 MiB")
+        );
     }
 
     #[test]
@@ -282,11 +294,11 @@ mod tests {
             {"name": "N", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['app']"}}},
         ]});
         let sources = Sources { assignment: &assignment, host_ip: "h", pod_ip: "i", allocatable: &Value::Null };
-        let env = variables_after(Vec::new(), &sources, &container).unwrap();
+        let env = variables_after(Vec::new(), &sources, &container, Path::new("/none")).unwrap();
         let text: Vec<String> = env.iter().map(|(key, value)| format!("{key}={value}")).collect();
         assert_eq!(text, ["C_k=v", "A=1", "B=1$(A)$(Z)", "S=top", "N=w"]);
         let missing = json!({"env": [{"name": "X", "valueFrom": {"secretKeyRef": {"name": "s", "key": "q"}}}]});
-        let error = variables_after(Vec::new(), &sources, &missing).unwrap_err();
+        let error = variables_after(Vec::new(), &sources, &missing, Path::new("/none")).unwrap_err();
         assert_eq!(error, "couldn't find key q in Secret d/s");
     }
 

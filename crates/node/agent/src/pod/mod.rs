@@ -5,6 +5,7 @@ pub(crate) mod assignments;
 mod boot;
 pub(crate) mod broken;
 pub mod caches;
+mod env_files;
 pub(crate) mod environment;
 mod events;
 pub(crate) mod fence;

@@ -100,7 +100,7 @@ pub fn rehearse(pod: Value, objects: Vec<Value>) -> Result<(SandboxSpec, Vec<Con
     for mut one in
         Pod::of(pod).spec().init_containers().iter().chain(Pod::of(pod).spec().containers()).map(|item| item.to_value())
     {
-        let env = environment::variables_after(Vec::new(), &sources, &one)?;
+        let env = environment::variables_after(Vec::new(), &sources, &one, Path::new("/nonexistent"))?;
         environment::expand_sub_paths(&mut one, &env)?;
         containers.push(container(pod, Container::of(&one), 0, env, &host)?);
     }

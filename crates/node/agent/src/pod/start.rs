@@ -78,7 +78,9 @@ impl Task<'_> {
         let has_links = pod.spec().enable_service_links().unwrap_or(true);
         let services =
             netplan::environment::variables(&self.shared.network.feed.lock().cluster, pod.namespace(), has_links);
-        let env = environment::variables_after(services, &start.sources(&self.assignment), &start.container)?;
+        let sources = start.sources(&self.assignment);
+        let resolve = || environment::variables_after(services, &sources, &start.container, &self.volumes());
+        let env = crate::tasks::blocking(resolve)?;
         environment::expand_sub_paths(&mut start.container, &env)?;
         Ok(env)
     }
