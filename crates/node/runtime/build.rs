@@ -3,14 +3,19 @@
 use std::{env, path::PathBuf};
 
 /// Every new worker imports the sandbox image, and every pod runs the helper. The whole `balsa` binary would be too slow.
+/// Both are static, because the sandbox has no libraries, and the helper must survive an upgrade of the host's.
 fn compile(source: &str) {
     println!("cargo:rerun-if-changed={source}");
     let variable = |name: &str| env::var(name).expect("cargo sets it");
     let mut rustc = std::process::Command::new(variable("RUSTC"));
     rustc.args([source, "--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols"]);
+    rustc.args(["-Ctarget-feature=+crt-static", "-Crelocation-model=static"]);
     rustc.args(["--target", &variable("TARGET"), "--out-dir", &variable("OUT_DIR")]);
     rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    assert!(rustc.status().expect("rustc runs").success(), "{source} does not compile");
+    assert!(
+        rustc.status().expect("rustc runs").success(),
+        "{source} does not compile; it needs the static C library (libc.a)"
+    );
 }
 
 fn main() {

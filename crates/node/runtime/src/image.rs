@@ -21,6 +21,11 @@ pub enum Entry {
         from: PathBuf,
         to: String,
     },
+    /// An executable file that is part of this binary.
+    Embedded {
+        bytes: &'static [u8],
+        to: String,
+    },
     Link {
         to: String,
         target: String,
@@ -70,7 +75,9 @@ fn layer(entries: &[Entry]) -> std::io::Result<Vec<u8>> {
     };
     for entry in entries {
         let to = match entry {
-            Entry::File { to, .. } | Entry::Link { to, .. } | Entry::Dir { to } => to.trim_matches('/'),
+            Entry::File { to, .. } | Entry::Embedded { to, .. } | Entry::Link { to, .. } | Entry::Dir { to } => {
+                to.trim_matches('/')
+            }
         };
         let mut parents: Vec<&Path> = Path::new(to).ancestors().skip(1).filter(|p| *p != Path::new("")).collect();
         parents.reverse();
@@ -88,6 +95,9 @@ fn layer(entries: &[Entry]) -> std::io::Result<Vec<u8>> {
             }
             Entry::Link { target, .. } => {
                 tar.append_link(&mut header(tar::EntryType::Symlink, 0o777, 0), to, target)?;
+            }
+            Entry::Embedded { bytes, .. } => {
+                tar.append_data(&mut header(tar::EntryType::Regular, 0o755, bytes.len() as u64), to, *bytes)?;
             }
             Entry::File { from, .. } => {
                 let bytes = std::fs::read(from)?;

@@ -17,7 +17,6 @@ use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -46,7 +45,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(20);
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
 const OOM_SCORE: i32 = -999;
-/// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs. The tag changes only with that program,
+/// The sandbox image; it holds only `PAUSE_PROGRAM`. The tag changes only with the behavior of that program,
 /// because the configuration of an external containerd can name it.
 pub const PAUSE_IMAGE: &str = "registry.local/balsa-pause:0.1.0";
 const PAUSE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-pause"));
@@ -344,15 +343,10 @@ impl Daemon {
         if image_names(&socket).await?.iter().any(|name| name == PAUSE_IMAGE) {
             return Ok(());
         }
-        // `ldd` fails on a `noexec` file system, which `state` often is.
-        let program = self.options.root.join("pause");
-        std::fs::write(&program, PAUSE_PROGRAM).map_err(Error::io("writing", &program))?;
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
-            .map_err(Error::io("changing the mode of", &program))?;
         let recipe = Recipe {
             reference: PAUSE_IMAGE.into(),
             entrypoint: vec!["/pause".into()],
-            entries: image::program(&program, "pause")?,
+            entries: vec![image::Entry::Embedded { bytes: PAUSE_PROGRAM, to: "pause".into() }],
             ..Recipe::default()
         };
         let path = self.options.state.join("pause.tar");
@@ -663,5 +657,14 @@ mod tests {
         assert_eq!(daemon.try_wait().unwrap(), None);
         watch(31).await.unwrap_err();
         assert_eq!(daemon.wait().unwrap().code(), None);
+    }
+
+    #[test]
+    fn the_sandbox_and_the_helper_need_no_loader() {
+        let dir = tempfile::tempdir().unwrap();
+        programs::install_helper(dir.path()).unwrap();
+        for program in [PAUSE_PROGRAM, &std::fs::read(dir.path().join("balsa")).unwrap()] {
+            assert!(!program[..1_024].windows(8).any(|bytes| bytes == b"ld-linux"));
+        }
     }
 }
