@@ -11,6 +11,7 @@ mod image;
 mod kinds;
 mod logs;
 mod members;
+mod name_service;
 mod network;
 mod notify;
 mod panics;
@@ -325,6 +326,7 @@ fn run() -> u8 {
     if let Some(code) = run_helper() {
         return code;
     }
+    name_service::use_built_in_sources();
     // Those that outlive whoever started them keep nothing of his open.
     if std::env::args_os().nth(1).is_some_and(|verb| ["master", "worker", "process-shim"].iter().any(|v| verb == *v)) {
         runtime::inherited::close();
