@@ -80,9 +80,12 @@ impl Builder {
         let works = |builder: &Builder| {
             Command::new(builder.program()).arg("version").output().is_ok_and(|done| done.status.success())
         };
-        [Builder::Docker, Builder::Podman, Builder::Buildah].into_iter().find(works).context(
-            "building needs docker with a running engine, podman or buildah; on Debian, run `apt-get install buildah`",
-        )
+        [Builder::Docker, Builder::Podman, Builder::Buildah].into_iter().find(works).with_context(|| {
+            format!(
+                "building needs docker with a running engine, podman or buildah; {}",
+                host_os::packages::advice(&["buildah"])
+            )
+        })
     }
 
     /// The output of a query. `None` if it fails.

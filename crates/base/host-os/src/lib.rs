@@ -1,7 +1,8 @@
-//! What several groups of crates need of the operating system: replacing a file, starting a helper process, and listing
-//! processes and sockets.
+//! What several groups of crates need of the operating system: replacing a file, starting a helper process, naming a
+//! package, and listing processes and sockets.
 
 pub mod files;
 pub mod helpers;
+pub mod packages;
 pub mod processes;
 pub mod sockets;

@@ -183,9 +183,9 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             // One that runs pods so already goes on: they would run with nobody to end them.
             if !why.is_empty() && nix::unistd::geteuid().is_root() && !runs_processes() {
                 bail!(
-                    "runtime: {why}. Install the missing programs (Debian: {}), or set `runtime: process`. The process \
+                    "runtime: {why}. To install the missing programs, {}. Alternatively, set `runtime: process`. The process \
                      runtime provides no isolation: any user who can create pods gets root access to this host",
-                    runtime::containerd::install_command(&runtime::containerd::missing_programs())
+                    runtime::containerd::install_advice(&runtime::containerd::missing_programs())
                 );
             }
             if !why.is_empty() {

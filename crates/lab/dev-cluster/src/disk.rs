@@ -26,10 +26,9 @@ mod ioctl {
 const NO_LOG_FLUSH: u32 = 2;
 
 fn run(program: &str, words: &[&str]) -> Result<()> {
-    let output = Command::new(program)
-        .args(words)
-        .output()
-        .with_context(|| format!("starting {program} (Debian: apt-get install e2fsprogs mount)"))?;
+    let output = Command::new(program).args(words).output().with_context(|| {
+        format!("starting {program} (if it is missing, {})", host_os::packages::advice(&["e2fsprogs", "mount"]))
+    })?;
     if !output.status.success() {
         bail!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }

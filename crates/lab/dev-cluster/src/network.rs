@@ -17,7 +17,10 @@ pub fn supported() -> Result<()> {
     }
     for program in ["ip", "nsenter"] {
         if Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-            bail!("network namespaces require the program {program:?} (Debian: apt-get install iproute2 util-linux)");
+            bail!(
+                "network namespaces require the program {program:?}; {}",
+                host_os::packages::advice(&["iproute2", "util-linux"])
+            );
         }
     }
     // The masters' common address lies on such an interface.

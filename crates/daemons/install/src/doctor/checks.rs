@@ -260,7 +260,12 @@ fn vip(master: &MasterConfig) -> Option<Finding> {
         let message = format!("{} is not in a network of interface {}", vip.address, vip.interface);
         Finding::new(Level::Error, "vip", message, "Correct vip.interface; `ip address` lists the interfaces.")
     } else if !has_program("ip") || !has_program("nft") {
-        Finding::new(Level::Error, "vip", "ip or nft is missing", "On Debian, run: apt-get install iproute2 nftables")
+        Finding::new(
+            Level::Error,
+            "vip",
+            "ip or nft is missing",
+            format!("As root, {}.", host_os::packages::advice(&["iproute2", "nftables"])),
+        )
     } else {
         Finding::ok("vip", format!("{} can be held on {}", vip.address, vip.interface))
     })
@@ -321,7 +326,7 @@ fn runtime(worker: &WorkerConfig) -> Finding {
         (None, missing) if missing.is_empty() => crun(worker),
         (None, missing) => failed(
             format!("missing: {}", missing.join(", ")),
-            &format!("On Debian, run: {}", runtime::containerd::install_command(&missing)),
+            &format!("As root, {}.", runtime::containerd::install_advice(&missing)),
         ),
     }
 }

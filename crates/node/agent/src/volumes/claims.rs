@@ -192,8 +192,9 @@ async fn mount_nfs(share: &str, options: &[String], at: &Path) -> io::Result<()>
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "{}; the node needs an NFS client (Debian: nfs-common)",
-            String::from_utf8_lossy(&output.stderr).trim()
+            "{}; the node needs an NFS client ({})",
+            String::from_utf8_lossy(&output.stderr).trim(),
+            host_os::packages::advice(&["nfs-common"])
         ))),
     }
 }

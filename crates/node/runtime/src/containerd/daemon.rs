@@ -106,9 +106,9 @@ impl Daemon {
         let missing = installed::missing_programs();
         if !missing.is_empty() {
             return Err(Error::Failed(format!(
-                "the containerd runtime needs {}; install them (Debian: {}) or set runtime: process",
+                "the containerd runtime needs {}; {}, or set runtime: process",
                 missing.join(", "),
-                installed::install_command(&missing)
+                installed::install_advice(&missing)
             )));
         }
         let layout = cgroup::layout(cgroup::root());

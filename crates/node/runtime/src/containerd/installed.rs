@@ -22,12 +22,10 @@ pub fn missing_programs() -> Vec<&'static str> {
     REQUIRED.into_iter().map(|(program, _)| program).filter(|program| find(program).is_none()).collect()
 }
 
-/// The Debian command that installs `missing`, and nothing else: Debian's containerd would remove Docker's.
-pub fn install_command(missing: &[&str]) -> String {
+/// How to install `missing`, and nothing else: Debian's containerd would remove Docker's.
+pub fn install_advice(missing: &[&str]) -> String {
     let needed = REQUIRED.into_iter().filter(|(program, _)| missing.contains(program));
-    let mut packages: Vec<&str> = needed.map(|(_, package)| package).collect();
-    packages.dedup();
-    format!("apt-get install {}", packages.join(" "))
+    host_os::packages::advice(&Vec::from_iter(needed.map(|(_, package)| package)))
 }
 
 /// One line that changes whenever a container program is installed, replaced or removed.
@@ -126,8 +124,11 @@ mod tests {
 
     #[test]
     fn only_missing_packages_are_named() {
-        assert_eq!(install_command(&["nft"]), "apt-get install nftables");
-        assert_eq!(install_command(&["containerd", "ctr", "ip"]), "apt-get install containerd iproute2");
+        assert_eq!(install_advice(&["nft"]), host_os::packages::advice(&["nftables"]));
+        assert_eq!(
+            install_advice(&["containerd", "ctr", "ip"]),
+            host_os::packages::advice(&["containerd", "iproute2"])
+        );
     }
 
     #[test]

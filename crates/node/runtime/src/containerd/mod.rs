@@ -25,7 +25,7 @@ mod trial;
 
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, protect_from_oom_killer};
 pub use external::External;
-pub use installed::{crun_failure, install_command, missing_programs};
+pub use installed::{crun_failure, install_advice, missing_programs};
 pub use programs::install_helper;
 
 use crate::cgroup_tree::{self, Settings};
