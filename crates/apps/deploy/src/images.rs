@@ -104,7 +104,7 @@ impl<'a> Images<'a> {
             return Ok(());
         }
         self.project.cluster.registry.require_registry().await?;
-        let (builder, flags) = (args.builder.map_or_else(Builder::detect, Ok)?, flags(args)?);
+        let (builder, flags) = (Builder::choose(args.builder)?, flags(args)?);
         // Services with the same `build` keep their own repositories, so that renaming one does not restart the others.
         let mut done: Vec<(Recipe, Vec<String>, Vec<Saved>)> = Vec::new();
         for Build { service, mut recipe, platforms, warnings, users } in builds {

@@ -15,6 +15,9 @@ pub enum Builder {
     Docker,
     Podman,
     Buildah,
+    /// podman under the name `docker`, as the package podman-docker installs it.
+    #[value(skip)]
+    PodmanAsDocker,
 }
 
 /// How one image is built.
@@ -69,14 +72,23 @@ struct Build<'a> {
 impl Builder {
     pub fn program(self) -> &'static str {
         match self {
-            Builder::Docker => "docker",
+            Builder::Docker | Builder::PodmanAsDocker => "docker",
             Builder::Podman => "podman",
             Builder::Buildah => "buildah",
         }
     }
 
-    /// The first that works. `docker version` fails without an engine.
-    pub fn detect() -> Result<Builder> {
+    /// The builder that the user has asked for, or else the first that works.
+    pub fn choose(wanted: Option<Builder>) -> Result<Builder> {
+        let builder = wanted.map_or_else(Builder::detect, Ok)?;
+        // podman calls itself `docker` in its version, but its flags and its cache differ.
+        let is_podman = builder == Builder::Docker
+            && builder.ask(&["build", "--help"]).is_some_and(|help| help.contains("--layers"));
+        Ok(if is_podman { Builder::PodmanAsDocker } else { builder })
+    }
+
+    /// `docker version` fails without an engine.
+    fn detect() -> Result<Builder> {
         let works = |builder: &Builder| {
             Command::new(builder.program()).arg("version").output().is_ok_and(|done| done.status.success())
         };

@@ -131,7 +131,7 @@ impl Instruction {
 pub(crate) fn too_old(instructions: &[Instruction], builder: Builder, version: Version) -> Option<String> {
     let needed = |[docker, podman, buildah]: [Version; 3]| match builder {
         Builder::Docker => docker,
-        Builder::Podman => podman,
+        Builder::Podman | Builder::PodmanAsDocker => podman,
         Builder::Buildah => buildah,
     };
     let used = SYNTAX.into_iter().filter_map(|(syntax, versions)| {
