@@ -48,6 +48,15 @@ const COST_MAX: usize = 100_000;
 /// With session affinity, an endpoint of a port also has a set and a chain.
 const AFFINITY_COST: usize = 20;
 
+/// nft before 1.0.3 rejects `numgen` in a concatenated key, so the drawn slot passes through this field of a connection's
+/// first packet. The marks have other users, and the kernel sets the priority of a forwarded IPv4 packet again.
+const SLOT: &str = "meta priority";
+const SLOT_TYPE: &str = "classid";
+
+fn draw_slot(n_slots: usize) -> String {
+    format!("{SLOT} set numgen random mod {n_slots}")
+}
+
 /// An upper bound for the elements of a Service, computed without building them.
 fn cost(context: Context, name: &Name, service: &Service, external: &External) -> usize {
     let n_endpoints: usize = context.cluster.slices_of(name).map(|slice| slice.endpoints.len()).sum();
@@ -236,10 +245,14 @@ impl<'a> Balanced<'a> {
         if targets.is_empty() {
             return;
         }
-        let (name, lookup) =
-            (format!("all_ports_{}", targets.len()), format!("{f} daddr . numgen random mod {}", targets.len()));
-        out.items.set(f, &name, format!("typeof {lookup} : {f} daddr"));
-        out.items.chain(f, &name, &[mark_connection(), format!("dnat {f} to {lookup} map @{name}")]);
+        let name = format!("all_ports_{}", targets.len());
+        out.items.set(
+            f,
+            &name,
+            format!("type {address_type} . {SLOT_TYPE} : {address_type}", address_type = f.address_type()),
+        );
+        let translate = format!("dnat {f} to {f} daddr . {SLOT} map @{name}");
+        out.items.chain(f, &name, &[mark_connection(), draw_slot(targets.len()), translate]);
         for (slot, target) in targets.iter().enumerate() {
             out.items.element(f, &name, format_args!("{address} . {slot}"), target.ip());
         }
@@ -292,16 +305,17 @@ impl<'a> Balanced<'a> {
             let avoided = if is_local { None } else { self.avoided.as_deref() };
             return format!("goto {}", affinity.plan(targets, avoided, &mut out.items));
         }
-        let (scope, address) = match frontend.address {
-            Some(_) => ("address", format!("{f} daddr . ")),
-            None => ("port", String::new()),
+        let address_type = f.address_type();
+        let (scope, address, key_start) = match frontend.address {
+            Some(_) => ("address", format!("{f} daddr . "), format!("{address_type} . ")),
+            None => ("port", String::new(), String::new()),
         };
         let name = format!("{}_{scope}_{}", if is_local { "local" } else { "any" }, targets.len());
-        // Each chain has its own map, because nft 1.0.6 cannot add a rule that uses an existing `typeof` map.
-        let lookup = format!("{address}meta l4proto . th dport . numgen random mod {}", targets.len());
-        out.items.set(f, &name, format!("typeof {lookup} : {f} daddr . th dport"));
+        let key_type = format!("{key_start}inet_proto . inet_service . {SLOT_TYPE}");
+        out.items.set(f, &name, format!("type {key_type} : {address_type} . inet_service"));
+        let lookup = format!("{address}meta l4proto . th dport . {SLOT}");
         let translate = format!("meta l4proto {{ tcp, udp, sctp }} dnat {f} to {lookup} map @{name}");
-        out.items.chain(f, &name, &[mark_connection(), translate]);
+        out.items.chain(f, &name, &[mark_connection(), draw_slot(targets.len()), translate]);
         let key = self.key(frontend);
         for (slot, target) in targets.iter().enumerate() {
             out.items.element(
