@@ -12,6 +12,7 @@ use socket2::{Domain, Socket, Type};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 struct Flow {
@@ -113,8 +114,37 @@ fn challenge(from: SocketAddr, to: SocketAddr) -> Option<Vec<u8>> {
     Some([header, addresses, segment].concat())
 }
 
+/// The number of challenges that the kernel certainly responds to in one second. It draws each second's allowance from half
+/// to one and a half times this setting, which is 1,000 before Linux 6.0, and unlimited since.
+fn challenges_per_second(setting: &str) -> usize {
+    setting.trim().parse::<usize>().map_or(500, |limit| (limit / 2).max(1))
+}
+
 /// Makes the receiver of each pair send a segment on its connection. One that misses this is reset when it next sends.
+/// Those beyond one second's allowance are sent in the background, so that they do not delay the rules.
 fn send_challenges(pairs: &[(SocketAddr, SocketAddr)], packet_mark: u32) -> io::Result<()> {
+    /// A little more than the kernel's period.
+    const PAUSE: Duration = Duration::from_millis(1_100);
+    const LATER_BATCHES_MAX: usize = 120;
+    let setting = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_challenge_ack_limit").unwrap_or_default();
+    let mut batches = pairs.chunks(challenges_per_second(&setting));
+    send_batch(batches.next().unwrap_or_default(), packet_mark)?;
+    let later = Vec::from_iter(batches.take(LATER_BATCHES_MAX).map(<[_]>::to_vec));
+    if later.is_empty() {
+        return Ok(());
+    }
+    let send_later = move || {
+        for batch in later {
+            std::thread::sleep(PAUSE);
+            if let Err(error) = send_batch(&batch, packet_mark) {
+                return tracing::warn!(%error, "cannot reset the remaining connections");
+            }
+        }
+    };
+    std::thread::Builder::new().spawn(send_later).map(drop)
+}
+
+fn send_batch(pairs: &[(SocketAddr, SocketAddr)], packet_mark: u32) -> io::Result<()> {
     for domain in [Domain::IPV4, Domain::IPV6] {
         let mut pairs = pairs.iter().filter(|(_, to)| Domain::for_address(*to) == domain).peekable();
         if pairs.peek().is_none() {
@@ -225,5 +255,10 @@ mod tests {
             };
             assert_eq!(predates_encryption(&flow, &plan), expected, "{flow:?}");
         }
+    }
+
+    #[test]
+    fn challenges_stay_within_the_kernels_smallest_allowance() {
+        assert_eq!(["1000\n", "2147483647\n", "1", ""].map(challenges_per_second), [500, 1_073_741_823, 1, 500]);
     }
 }
