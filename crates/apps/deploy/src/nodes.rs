@@ -35,7 +35,10 @@ pub(crate) fn warnings(cluster: &Inventory) -> Vec<String> {
     let mut warnings = Vec::new();
     for node in cluster.all("Node", "").map(Node::of) {
         let conditions = node.status().conditions();
-        for ty in [netplan::DNS_BLOCKED, RUNTIME_UNAVAILABLE].into_iter().filter(|ty| conditions.is_true(ty)) {
+        for ty in [netplan::DNS_BLOCKED, netplan::PODS_BLOCKED, RUNTIME_UNAVAILABLE]
+            .into_iter()
+            .filter(|ty| conditions.is_true(ty))
+        {
             warnings.push(format!("node {}: {}", node.name(), conditions.find(ty).message()));
         }
     }

@@ -5,8 +5,8 @@ use objects::kinds::node::{CAPABILITY_CLOUD, RUNTIME_UNAVAILABLE, has_capability
 use objects::views::{Condition, List, Node, NodeAddress, NodeStatus};
 
 /// A report clears these conditions by leaving them out.
-const OWN_CONDITIONS: [&str; 4] =
-    [RUNTIME_UNAVAILABLE, edge_config::ports::CONDITION, netplan::DNS_BLOCKED, "ClockSkew"];
+const OWN_CONDITIONS: [&str; 5] =
+    [RUNTIME_UNAVAILABLE, edge_config::ports::CONDITION, netplan::DNS_BLOCKED, netplan::PODS_BLOCKED, "ClockSkew"];
 /// A report clears these fields by leaving them out.
 const OWN_FIELDS: [&str; 4] = ["daemonEndpoints", "features", "images", "runtimeHandlers"];
 

@@ -371,7 +371,7 @@ fn print_starts(first: &Draft, worker: Option<&Draft>) {
         println!("\nThis kernel lacks the module br_netfilter, so a pod with a NetworkPolicy will not start here.");
         println!("  Install the modules of the running kernel.");
     }
-    if let Some(blocked) = crate::doctor::firewall::blocked_at_first(&configs) {
+    for blocked in crate::doctor::firewall::blocked_at_first(&configs) {
         println!("\nThe firewall of this host drops {}.\n  {}", blocked.connections, blocked.remedy);
     }
 }

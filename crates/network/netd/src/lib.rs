@@ -14,11 +14,11 @@ mod conntrack;
 mod dns;
 pub mod edge;
 pub mod encryption;
+pub mod filters;
 mod firewall;
 mod health;
 mod host;
 mod host_replies;
-pub mod input;
 mod isolation;
 pub mod mtu;
 pub mod neighbour;
@@ -96,9 +96,18 @@ pub struct Update {
     revision: u64,
 }
 
+/// What the host's firewall dropped at the last inspection.
+#[derive(Default)]
+pub struct FirewallFindings {
+    pub dns: Option<filters::Blocked>,
+    pub forwarding: Option<filters::Blocked>,
+}
+
 pub struct Daemon {
     options: Options,
     node: String,
+    /// The first address of the node, by the last plan.
+    address: Option<std::net::IpAddr>,
     planner: Planner,
     links: Vec<Link>,
     host: Host,
@@ -121,7 +130,7 @@ pub struct Daemon {
     encryption: encryption::Encryption,
     masters: Masters,
     api: BTreeSet<SocketAddr>,
-    blocked_dns: Option<input::Blocked>,
+    blocked: FirewallFindings,
     prober: probes::Prober,
     /// The suspects whose unanswered flows have been deleted.
     freed: Suspects,
@@ -149,6 +158,7 @@ impl Daemon {
             limits: isolation::Limits { covers_bridge: options.bridge_is_filtered, ..Default::default() },
             options,
             node,
+            address: None,
             planner: Planner::default(),
             links: Vec::new(),
             host: Host::default(),
@@ -163,7 +173,7 @@ impl Daemon {
             open_ports: BTreeSet::new(),
             masters: Masters::default(),
             api: BTreeSet::new(),
-            blocked_dns: None,
+            blocked: FirewallFindings::default(),
             prober: probes::Prober::start(findings),
             freed: Suspects::default(),
             evicted: BTreeSet::new(),
@@ -270,24 +280,28 @@ impl Daemon {
                     self.rules_are_stale = true;
                 }
                 self.problems.extend(firewall::open_forwarding(&chains, !self.rules_are_stale).await);
-                self.check_dns(&chains).await;
+                self.check_firewall(&chains).await;
             }
             Err(error) => self.problems.push(error),
         }
         self.rule_watch.end_inspection(began, self.rules_are_stale);
     }
 
-    /// The pods' queries that the host's firewall dropped at the last inspection.
-    pub fn blocked_dns(&self) -> Option<&input::Blocked> {
-        self.blocked_dns.as_ref()
+    pub fn firewall_findings(&self) -> &FirewallFindings {
+        &self.blocked
     }
 
-    async fn check_dns(&mut self, chains: &[firewall::Chain]) {
+    async fn check_firewall(&mut self, chains: &[firewall::Chain]) {
         let is_ipv6 = self.host.dns.is_some_and(|dns| dns.is_ipv6());
         let subnet = self.host.pod_cidrs.iter().find(|subnet| subnet.addr().is_ipv6() == is_ipv6);
-        let queries = input::Connection::to_dns(subnet.map(|subnet| cni::gateway(*subnet)), is_ipv6);
-        match input::Firewall::of(chains).await {
-            Ok(firewall) => self.blocked_dns = firewall.check(&queries),
+        let queries = filters::Connection::to_dns(subnet.map(|subnet| cni::gateway(*subnet)), is_ipv6);
+        let uplink = self.links.iter().find(|link| Some(link.network.addr()) == self.address);
+        match filters::Firewall::of(chains).await {
+            Ok(firewall) => {
+                self.blocked.dns = firewall.check(&queries);
+                self.blocked.forwarding =
+                    uplink.and_then(|link| firewall.check_forwarding(&link.name, link.network.addr().is_ipv6()));
+            }
             Err(error) => self.problems.push(error),
         }
     }
@@ -296,6 +310,7 @@ impl Daemon {
     pub fn plan(&mut self, cluster: &Cluster, revision: u64, dirty: Dirty, pods: BTreeMap<Name, LocalPod>) -> Update {
         self.host_is_stale |= dirty.everything || dirty.nodes;
         if self.host_is_stale {
+            self.address = cluster.nodes.get(self.node.as_str()).and_then(|own| own.addresses.first().copied());
             self.host = netplan::host::plan(cluster, &self.node, &self.links);
             self.encryption.plan(cluster, &self.node, &self.links, &self.masters, &mut self.host);
             self.limits.destinations = self.encrypted_destinations(cluster);

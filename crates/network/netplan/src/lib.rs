@@ -47,3 +47,5 @@ pub const TUNNEL_PORT: u16 = 8472;
 pub const DNS_PORT: u16 = 10_053;
 /// The condition that a Node has while the host's firewall drops its pods' DNS queries.
 pub const DNS_BLOCKED: &str = "FirewallBlocksDNS";
+/// The condition of a Node whose firewall does not forward the traffic of pods.
+pub const PODS_BLOCKED: &str = "FirewallBlocksPods";

@@ -22,12 +22,13 @@ const FLAPPING: &str = "node-flapping";
 /// Of the nodes that are down or cordoned, so many are considered as the cause of a pod's wait.
 const CANDIDATES_MAX: usize = 16;
 /// (condition, reason, predicate, remedy).
-const CONDITIONS: [(&str, &str, &str, &str); 6] = [
+const CONDITIONS: [(&str, &str, &str, &str); 7] = [
     (RUNTIME_UNAVAILABLE, "RuntimeUnavailable", "cannot start containers", "Run `balsa doctor` on the host."),
     ("MemoryPressure", "MemoryPressure", "is short of memory", "Find the largest pods with `balsa top -A`."),
     ("PIDPressure", "PIDPressure", "is short of process IDs", "Find the pod that keeps starting processes."),
     ("NetworkUnavailable", "NetworkUnavailable", "has no pod network", "Run `balsa doctor` on the host."),
     (netplan::DNS_BLOCKED, "FirewallBlocksDNS", "drops the DNS queries of its pods", "Run the commands in the cause."),
+    (netplan::PODS_BLOCKED, "FirewallBlocksPods", "drops the traffic of its pods", "Run the commands in the cause."),
     ("ClockSkew", "ClockSkew", "has a wrong clock", "Correct the clock, and run `timedatectl set-ntp true`."),
 ];
 

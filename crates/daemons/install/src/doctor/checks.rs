@@ -42,6 +42,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
                 findings.push(cgroups());
                 findings.push(kernel());
                 findings.extend(super::network::of_worker(worker));
+                findings.push(firewall::check_forwarding(worker));
                 findings.extend(swap(&read("/proc/swaps"), &read("/proc/sys/kernel/osrelease"), worker.pod_swap));
             }
             findings.push(firewall::check(&firewall::of_worker(worker, &firewall::tunnels())));

@@ -4,7 +4,7 @@ use super::{Finding, Level};
 use crate::Config;
 use cli_support::connection;
 use member::config::{MasterConfig, WorkerConfig, host_of};
-use netd::input::{Blocked, Connection, Firewall, Source};
+use netd::filters::{Blocked, Connection, Firewall, Source};
 use std::net::IpAddr;
 
 const CHECK: &str = "firewall";
@@ -14,8 +14,24 @@ pub(super) fn read() -> anyhow::Result<Firewall> {
 }
 
 pub(super) fn check(connections: &[Connection]) -> Finding {
-    match read().map(|firewall| firewall.check(connections)) {
-        Ok(None) => Finding::ok(CHECK, "no input chain blocks this member's ports"),
+    finding(read().map(|firewall| firewall.check(connections)), "no input chain blocks this member's ports")
+}
+
+pub(super) fn check_forwarding(worker: &WorkerConfig) -> Finding {
+    finding(read().and_then(|firewall| forwarding(&firewall, worker)), "no forward chain blocks the traffic of pods")
+}
+
+fn forwarding(firewall: &Firewall, worker: &WorkerConfig) -> anyhow::Result<Option<Blocked>> {
+    let interfaces = crate::host::interfaces()?;
+    let uplink = interfaces.iter().find(|one| one.address.addr().to_string() == worker.address);
+    // Without an address, this stands for an interface that no rule names.
+    let uplink = uplink.map_or("uplink", |one| &one.name);
+    Ok(firewall.check_forwarding(uplink, worker.address.contains(':')))
+}
+
+fn finding(result: anyhow::Result<Option<Blocked>>, if_open: &str) -> Finding {
+    match result {
+        Ok(None) => Finding::ok(CHECK, if_open),
         Ok(Some(Blocked { connections, remedy })) => {
             Finding::new(Level::Warning, CHECK, format!("the firewall drops {connections}"), remedy)
         }
@@ -27,12 +43,17 @@ pub(super) fn check(connections: &[Connection]) -> Finding {
 }
 
 /// The connections that are dropped before these members have started. A firewall that cannot be read is not reported.
-pub(crate) fn blocked_at_first(configs: &[Config]) -> Option<Blocked> {
+pub(crate) fn blocked_at_first(configs: &[Config]) -> Vec<Blocked> {
+    let Ok(firewall) = read() else { return Vec::new() };
     let needed = configs.iter().flat_map(|config| match config {
         Config::Master(master) => of_master(master, &Peers::of_join(master)),
         Config::Worker(worker) => of_worker(worker, &[]),
     });
-    read().ok()?.check(&Vec::from_iter(needed))
+    let forwarded = configs.iter().filter_map(|config| match config {
+        Config::Worker(worker) => forwarding(&firewall, worker).ok()?,
+        Config::Master(_) => None,
+    });
+    firewall.check(&Vec::from_iter(needed)).into_iter().chain(forwarded).collect()
 }
 
 /// A connection from anywhere to a member with this address.

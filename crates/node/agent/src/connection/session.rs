@@ -240,7 +240,7 @@ async fn hold(
     let mut pressure = shared.node.pressure.subscribe();
     let mut proxy_ports = shared.network.proxy_ports.subscribe();
     let mut host_ports = shared.network.host_ports.subscribe();
-    let mut blocked_dns = shared.network.blocked_dns.subscribe();
+    let mut network_faults = shared.network.faults.subscribe();
     let mut settled = shared.connection.settled_epoch.subscribe();
     // An earlier session can have ended before its report was stored.
     if *settled.borrow() > 0 {
@@ -317,7 +317,7 @@ async fn hold(
             _ = fitness.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
-            _ = blocked_dns.changed() => {
+            _ = network_faults.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = host_ports.changed() => {

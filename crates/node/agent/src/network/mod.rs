@@ -44,6 +44,13 @@ impl TunnelHealth {
     }
 }
 
+/// What is wrong with the host's network.
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// What the firewall drops and how to allow it, by the type of the Node's condition.
+    pub(crate) blocked: BTreeMap<&'static str, String>,
+}
+
 /// The feed, and how far it has been applied.
 pub(crate) struct State {
     options: Arc<Options>,
@@ -56,8 +63,7 @@ pub(crate) struct State {
     pub(crate) network_requests: watch::Sender<u64>,
     pub(crate) network_applied: watch::Sender<Applied>,
     pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
-    /// Says why pods cannot resolve names, and how to allow that.
-    pub(crate) blocked_dns: watch::Sender<Option<String>>,
+    pub(crate) faults: watch::Sender<Faults>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
@@ -81,7 +87,7 @@ impl State {
             network_requests: watch::Sender::new(0),
             network_applied: watch::Sender::default(),
             proxy_ports: watch::Sender::default(),
-            blocked_dns: watch::Sender::default(),
+            faults: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
             host_ports: watch::Sender::default(),
@@ -221,18 +227,23 @@ async fn set_mtu(state: &State, mtu: u32) -> Result<(), netd::Error> {
     netd::mtu::set(mtu, &namespaces, &ports).await
 }
 
-fn report_blocked_dns(state: &State, blocked: Option<&netd::input::Blocked>) {
-    let message = blocked.map(|blocked| {
-        format!("The host's firewall drops {}, so pods cannot resolve names. {}", blocked.connections, blocked.remedy)
-    });
-    if *state.blocked_dns.borrow() == message {
-        return;
+fn report_firewall(state: &State, findings: &netd::FirewallFindings) {
+    let all = [
+        (netplan::DNS_BLOCKED, &findings.dns, ", so pods cannot resolve names"),
+        (netplan::PODS_BLOCKED, &findings.forwarding, ""),
+    ];
+    let blocked = BTreeMap::from_iter(all.into_iter().filter_map(|(ty, blocked, effect)| {
+        let netd::filters::Blocked { connections, remedy } = blocked.as_ref()?;
+        Some((ty, format!("The host's firewall drops {connections}{effect}. {remedy}")))
+    }));
+    let known = state.faults.borrow().blocked.clone();
+    for (ty, why) in blocked.iter().filter(|(ty, why)| known.get(*ty) != Some(why)) {
+        tracing::warn!(why, "the host's firewall blocks the traffic of pods");
+        state.events.about_node(Event::warning(ty, why));
     }
-    if let Some(why) = &message {
-        tracing::warn!(why, "the host's firewall blocks the cluster's DNS server");
-        state.events.about_node(Event::warning(netplan::DNS_BLOCKED, why));
+    if blocked != known {
+        state.faults.send_modify(|faults| faults.blocked = blocked);
     }
-    state.blocked_dns.send_replace(message);
 }
 
 async fn read_host(state: &State, daemon: &Daemon) {
@@ -268,7 +279,7 @@ pub(crate) async fn keep(state: &State) {
         let mut is_inspecting = Instant::now() >= inspect_at;
         if is_inspecting {
             daemon.inspect().await;
-            report_blocked_dns(state, daemon.blocked_dns());
+            report_firewall(state, daemon.firewall_findings());
             problems.forget_solved();
             inspect_at = Instant::now() + INSPECT_EVERY;
         }

@@ -18,8 +18,8 @@ pub(super) fn all(state: &State) -> Vec<Value> {
     if !ports.is_empty() {
         add(edge_config::ports::CONDITION, false, "ProxyListening", &edge_config::ports::message(&ports));
     }
-    if let Some(message) = &*state.blocked_dns.borrow() {
-        add(netplan::DNS_BLOCKED, true, "PortClosed", message);
+    for (ty, message) in &state.network_faults.borrow().blocked {
+        add(ty, true, "PortClosed", message);
     }
     if let Some(outage) = &*state.health.borrow() {
         add(RUNTIME_UNAVAILABLE, true, outage.reason(), &outage.message());

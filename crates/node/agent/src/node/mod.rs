@@ -38,7 +38,7 @@ pub(crate) struct State {
     events: Events,
     images: Arc<images::State>,
     proxy_ports: watch::Receiver<BTreeSet<u16>>,
-    blocked_dns: watch::Receiver<Option<String>>,
+    network_faults: watch::Receiver<crate::network::Faults>,
     tunnel: crate::network::TunnelHealth,
     feed: Arc<Mutex<crate::network::feed::Feed>>,
     /// The port of the monitoring pages, once it is open.
@@ -86,7 +86,7 @@ impl State {
             events,
             images,
             proxy_ports: network.proxy_ports.subscribe(),
-            blocked_dns: network.blocked_dns.subscribe(),
+            network_faults: network.faults.subscribe(),
             tunnel: network.tunnel_health(),
             feed: network.feed.clone(),
             options,

@@ -13,9 +13,12 @@ pub(super) enum Condition {
     Sources(Vec<IpNet>),
     /// A name can end with `+` or `*`, which match any rest.
     Interfaces(Vec<String>),
+    /// The same for the interface through which the packet leaves.
+    Outputs(Vec<String>),
+    IsToThisHost,
     IsIpv6(bool),
     IsTranslated,
-    /// The same for every new connection to this host.
+    /// The same for every new connection.
     Constant(bool),
     Not(Box<Condition>),
     Unknown,
@@ -38,10 +41,25 @@ pub(super) struct Rule {
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The name of the input chain.
+    /// The name of the chain with the hook.
     pub(super) entry: String,
     pub(super) drops_by_default: bool,
     pub(super) chains: HashMap<String, Vec<Rule>>,
+}
+
+/// A connection's first packet.
+#[derive(Clone, Copy)]
+pub(super) struct Packet<'a> {
+    pub(super) connection: Connection,
+    /// `None` if it is for this host. A forwarded packet stands for all protocols and ports.
+    pub(super) route: Option<Route<'a>>,
+}
+
+/// The interfaces of a forwarded packet.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    pub(super) input: &'a str,
+    pub(super) output: &'a str,
 }
 
 /// The ways in which a connection can leave a chain without being dropped.
@@ -51,8 +69,10 @@ struct Exits {
     can_return: bool,
 }
 
-fn is_bridge(pattern: &str) -> bool {
-    pattern.strip_suffix(['+', '*']).map_or(pattern == BRIDGE, |start| BRIDGE.starts_with(start))
+fn has_interface(patterns: &[String], name: &str) -> bool {
+    let matches =
+        |pattern: &String| pattern.strip_suffix(['+', '*']).map_or(pattern == name, |start| name.starts_with(start));
+    patterns.iter().any(matches)
 }
 
 impl Condition {
@@ -61,8 +81,13 @@ impl Condition {
     }
 
     /// `None` if that depends on something unknown.
-    fn holds(&self, connection: &Connection) -> Option<bool> {
+    fn holds(&self, packet: &Packet) -> Option<bool> {
+        let Packet { connection, route } = packet;
         match (self, connection.source) {
+            (Condition::Protocols(_) | Condition::Ports(_), _) if route.is_some() => None,
+            (Condition::Interfaces(names), _) if let Some(route) = route => Some(has_interface(names, route.input)),
+            (Condition::Outputs(names), _) => Some(route.is_some_and(|route| has_interface(names, route.output))),
+            (Condition::IsToThisHost, _) => Some(route.is_none()),
             (Condition::Protocols(names), _) => Some(names.iter().any(|name| name == connection.protocol)),
             (Condition::Ports(ranges), _) => Some(ranges.iter().any(|range| range.contains(&connection.port))),
             (Condition::Sources(networks), Source::Host(address) | Source::Pods(Some(address))) => {
@@ -71,14 +96,14 @@ impl Condition {
             (Condition::Sources(networks), _) if networks.iter().all(|network| network.addr().is_loopback()) => {
                 Some(false)
             }
-            (Condition::Interfaces(names), Source::Pods(_)) => Some(names.iter().any(|name| is_bridge(name))),
+            (Condition::Interfaces(names), Source::Pods(_)) => Some(has_interface(names, BRIDGE)),
             (Condition::Interfaces(names), _) if names.iter().all(|name| name == "lo" || name.starts_with("balsa")) => {
                 Some(false)
             }
             (Condition::IsIpv6(is_ipv6), _) => Some(*is_ipv6 == connection.is_ipv6),
             (Condition::IsTranslated, _) => Some(connection.is_translated),
             (Condition::Constant(holds), _) => Some(*holds),
-            (Condition::Not(inner), _) => inner.holds(connection).map(|holds| !holds),
+            (Condition::Not(inner), _) => inner.holds(packet).map(|holds| !holds),
             (Condition::Sources(_) | Condition::Interfaces(_) | Condition::Unknown, _) => None,
         }
     }
@@ -86,20 +111,22 @@ impl Condition {
 
 impl Table {
     /// Whether the connection is dropped whatever the unknown conditions are.
-    pub(super) fn drops(&self, connection: &Connection) -> bool {
-        let exits = self.exits(&self.entry, connection, &mut HashMap::new());
-        !exits.can_be_accepted && (self.drops_by_default || !exits.can_return)
+    pub(super) fn drops(&self, packet: &Packet) -> bool {
+        let exits = self.exits(&self.entry, packet, &mut HashMap::new());
+        // The worker appends accepting rules to a forward chain whose policy is `drop`.
+        let drops_at_end = self.drops_by_default && packet.route.is_none();
+        !exits.can_be_accepted && (drops_at_end || !exits.can_return)
     }
 
     /// `known` has the chains that were already visited. The kernel limits jumps to 16 levels, and rejects loops.
-    fn exits<'a>(&'a self, chain: &'a str, connection: &Connection, known: &mut HashMap<&'a str, Exits>) -> Exits {
+    fn exits<'a>(&'a self, chain: &'a str, packet: &Packet, known: &mut HashMap<&'a str, Exits>) -> Exits {
         if let Some(exits) = known.get(chain) {
             return *exits;
         }
         known.insert(chain, Exits { can_be_accepted: true, can_return: true });
         let (mut exits, mut reaches_end) = (Exits::default(), true);
         for rule in self.chains.get(chain).into_iter().flatten() {
-            let results = Vec::from_iter(rule.conditions.iter().map(|condition| condition.holds(connection)));
+            let results = Vec::from_iter(rule.conditions.iter().map(|condition| condition.holds(packet)));
             if results.contains(&Some(false)) {
                 continue;
             }
@@ -108,9 +135,9 @@ impl Table {
                 Action::Return => (Exits { can_be_accepted: false, can_return: true }, false),
                 Action::Drop => (Exits::default(), false),
                 Action::Continue => (Exits::default(), true),
-                Action::Goto(target) => (self.exits(target, connection, known), false),
+                Action::Goto(target) => (self.exits(target, packet, known), false),
                 Action::Jump(target) => {
-                    let inner = self.exits(target, connection, known);
+                    let inner = self.exits(target, packet, known);
                     (Exits { can_return: false, ..inner }, inner.can_return)
                 }
             };

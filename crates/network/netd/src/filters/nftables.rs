@@ -100,6 +100,7 @@ fn field_condition(left: &Value, right: &Value) -> Option<Condition> {
         "protocol" | "nexthdr" if is_ip => Condition::Protocols(texts()?.into_iter().map(protocol_name).collect()),
         "l4proto" => Condition::Protocols(texts()?.into_iter().map(protocol_name).collect()),
         "iif" | "iifname" => Condition::Interfaces(texts()?.into_iter().map(String::from).collect()),
+        "oif" | "oifname" => Condition::Outputs(texts()?.into_iter().map(String::from).collect()),
         "nfproto" => Condition::IsIpv6(right.as_str()? == "ipv6"),
         "state" => of_states(texts()?.into_iter()),
         "status" if *right == "dnat" => Condition::IsTranslated,

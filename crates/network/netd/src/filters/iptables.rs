@@ -6,12 +6,12 @@ use std::ops::RangeInclusive;
 /// The extensions that match every packet unless they have an option.
 const NEUTRAL_EXTENSIONS: [&str; 7] = ["tcp", "udp", "multiport", "conntrack", "state", "addrtype", "comment"];
 
-pub(super) fn parse(listing: &str) -> Table {
-    let mut table = Table { entry: "INPUT".into(), ..Table::default() };
+pub(super) fn parse(listing: &str, entry: &str) -> Table {
+    let mut table = Table { entry: entry.into(), ..Table::default() };
     // Chains are declared before any rule.
     for line in listing.lines() {
         match &Vec::from_iter(words(line))[..] {
-            ["-P", "INPUT", policy] => table.drops_by_default = *policy == "DROP",
+            ["-P", chain, policy] if *chain == entry => table.drops_by_default = *policy == "DROP",
             ["-N", chain] => drop(table.chains.insert((*chain).into(), Vec::new())),
             ["-A", chain, options @ ..] => {
                 let rule = rule(options, &table);
@@ -64,9 +64,11 @@ fn condition(option: &str, value: &str) -> Option<Condition> {
         "-p" => Condition::Protocols(vec![protocol_name(value)]),
         "-s" => Condition::Sources(vec![value.parse().ok()?]),
         "-i" => Condition::Interfaces(vec![value.into()]),
+        "-o" => Condition::Outputs(vec![value.into()]),
         "--dport" | "--dports" => Condition::Ports(value.split(',').map(ports).collect::<Option<_>>()?),
         "--ctstate" | "--state" => of_states(value.split(',')),
-        "--dst-type" => Condition::Constant(value.split(',').any(|ty| ty == "LOCAL")),
+        "--dst-type" if value.split(',').any(|ty| ty == "LOCAL") => Condition::IsToThisHost,
+        "--dst-type" if !value.contains("UNICAST") => Condition::Constant(false),
         "--comment" => Condition::Constant(true),
         "-m" if NEUTRAL_EXTENSIONS.contains(&value) => Condition::Constant(true),
         _ => return None,

@@ -37,15 +37,20 @@ fn wanted() -> Vec<Connection> {
 }
 
 fn with_iptables(listing: &str) -> Option<Blocked> {
-    Firewall(vec![Filter::of_iptables("ip", listing, "iptables")]).check(&wanted())
+    Firewall(vec![Filter::of_iptables(Hook::Input, "ip", listing, "iptables")]).check(&wanted())
 }
 
 fn with_nftables(policy: &str, rules: &[(&str, Value)]) -> Option<Blocked> {
     let rules = rules.iter().map(|(chain, statements)| json!({"rule": {"chain": chain, "expr": statements}}));
     let objects = Vec::from_iter([json!({"chain": {"name": "in", "policy": policy}})].into_iter().chain(rules));
     let table = nftables::parse(&json!({"nftables": objects}), "in");
-    Firewall(vec![Filter { family: "inet".into(), table, manager: Manager::Nftables("inet t in".into()) }])
-        .check(&wanted())
+    Firewall(vec![Filter {
+        hook: Hook::Input,
+        family: "inet".into(),
+        table,
+        manager: Manager::Nftables("inet t in".into()),
+    }])
+    .check(&wanted())
 }
 
 #[test]
@@ -125,11 +130,53 @@ fn firewalld_accepts_translated_connections_and_rejects_the_others() {
 fn a_dormant_table_drops_nothing() {
     let listing =
         |flags: Value| json!({"nftables": [{"table": {"flags": flags}}, {"chain": {"name": "in", "policy": "drop"}}]});
-    let drops = |flags| nftables::parse(&listing(flags), "in").drops(&wanted()[0]);
+    let drops = |flags| nftables::parse(&listing(flags), "in").drops(&Packet { connection: wanted()[0], route: None });
     assert_eq!([json!("dormant"), json!(["dormant"]), Value::Null].map(drops), [false, false, true]);
 }
 
 #[test]
 fn an_ipv6_chain_does_not_drop_ipv4() {
-    assert_eq!(Firewall(vec![Filter::of_iptables("ip6", "-P INPUT DROP", "ip6tables")]).check(&wanted()), None);
+    assert_eq!(
+        Firewall(vec![Filter::of_iptables(Hook::Input, "ip6", "-P INPUT DROP", "ip6tables")]).check(&wanted()),
+        None
+    );
+}
+
+#[test]
+fn a_final_reject_in_a_forward_chain_is_found() {
+    let check = |rules: &str| {
+        Firewall(vec![Filter::of_iptables(Hook::Forward, "ip", rules, "iptables")]).check_forwarding("eth0", false)
+    };
+    let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
+    let blocked = check(&format!("-A FORWARD -o docker0 -j ACCEPT\n{reject}")).unwrap();
+    assert_eq!(blocked.connections.split(", ").count(), 3);
+    assert!(
+        blocked
+            .remedy
+            .contains("Run: iptables -I FORWARD -i balsa0 -j ACCEPT; iptables -I FORWARD -o balsa0 -j ACCEPT;")
+    );
+    let outward = format!("-A FORWARD -i balsa0 -j ACCEPT\n{reject}");
+    assert_eq!(check(&outward).unwrap().connections, "traffic from other hosts to pods");
+    assert_eq!(check(&format!("-A FORWARD -o balsa0 -j ACCEPT\n{outward}")), None);
+    assert_eq!(check("-P FORWARD DROP"), None, "the worker appends its rules");
+    assert_eq!(check("-A FORWARD -p tcp --dport 25 -j REJECT"), None);
+}
+
+#[test]
+fn firewalld_needs_a_zone_and_a_policy_for_the_pods() {
+    let interface =
+        |key: &str, name: &str| json!({"match": {"op": "==", "left": {"meta": {"key": key}}, "right": name}});
+    let accepts = |key, name| json!([interface(key, name), {"accept": null}]);
+    let check = |rules: Vec<Value>| {
+        let rules = rules.into_iter().chain([json!([{"reject": {"type": "icmpx"}}])]);
+        let objects = Vec::from_iter(rules.map(|statements| json!({"rule": {"chain": "f", "expr": statements}})));
+        let table = nftables::parse(&json!({"nftables": objects}), "f");
+        let filter = Filter { hook: Hook::Forward, family: "inet".into(), table, manager: Manager::Firewalld };
+        Firewall(vec![filter]).check_forwarding("eth0", false)
+    };
+    let remedy = check(vec![accepts("iifname", "docker0"), accepts("iifname", "balsa0")]).unwrap().remedy;
+    assert!(
+        remedy.contains("--policy=to-balsa --add-egress-zone=balsa") && remedy.ends_with("; firewall-cmd --reload")
+    );
+    assert_eq!(check(vec![accepts("iifname", "balsa0"), accepts("oifname", "balsa0")]), None);
 }
