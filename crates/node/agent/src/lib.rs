@@ -231,6 +231,7 @@ impl Shared {
             self.check_health().await;
         }
         pod::assignments::resume(self);
+        self.note_pods_of_outage();
         self.connection.resumed.send_replace(true);
     }
 
@@ -248,13 +249,38 @@ impl Shared {
         };
         let (why, known) = (error.to_string(), self.node.health.borrow().clone());
         if known.as_ref().is_some_and(|known| known.why == why) {
-            return;
+            return self.note_pods_of_outage();
         }
         tracing::warn!(%why, "the container runtime is not ready");
-        let has_pods = assigned::kept::has_any(&self.options.dir);
+        let has_pods = self.has_started_pods();
         let is_responding = matches!(error, runtime::Error::CannotStartPods(_));
+        if is_responding {
+            self.events.about_node(Event::warning("CannotStartPods", &why));
+        }
         let since = known.filter(|known| !known.is_responding).map_or_else(|| self.now(), |known| known.since);
         self.node.health.send_replace(Some(node::health::Outage { why, since, has_pods, is_responding }));
+    }
+
+    /// Whether any assigned pod has run here. Until the stored pods have been read, each of them counts.
+    fn has_started_pods(&self) -> bool {
+        let has_started = |assigned: &watch::Sender<Assignment>| {
+            let assignment = assigned.borrow();
+            let status = objects::views::Pod::of(&assignment.pod).status();
+            status
+                .init_container_statuses()
+                .iter()
+                .chain(status.container_statuses())
+                .any(|one| !one.container_id().is_empty())
+        };
+        let pods = self.pods.lock();
+        if pods.is_empty() { assigned::kept::has_any(&self.options.dir) } else { pods.values().any(has_started) }
+    }
+
+    /// A node on which no pod has run is not ready during an outage, whatever has been assigned to it.
+    fn note_pods_of_outage(&self) {
+        let has_pods = self.has_started_pods();
+        let update = |outage: &mut node::health::Outage| std::mem::replace(&mut outage.has_pods, has_pods) != has_pods;
+        self.node.health.send_if_modified(|health| health.as_mut().is_some_and(update));
     }
 
     pub(crate) fn report(&self, status: pb::PodStatus) {

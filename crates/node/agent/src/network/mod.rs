@@ -49,6 +49,8 @@ impl TunnelHealth {
 pub(crate) struct Faults {
     /// What the firewall drops and how to allow it, by the type of the Node's condition.
     pub(crate) blocked: BTreeMap<&'static str, String>,
+    /// Why the last update of the rules has failed.
+    pub(crate) failure: Option<String>,
 }
 
 /// The feed, and how far it has been applied.
@@ -246,6 +248,13 @@ fn report_firewall(state: &State, findings: &netd::FirewallFindings) {
     }
 }
 
+fn report_failure(state: &State, error: Option<&netd::Error>) {
+    // The message of nft quotes a line of the script, which can differ with each attempt.
+    if state.faults.borrow().failure.is_some() != error.is_some() {
+        state.faults.send_modify(|faults| faults.failure = error.map(ToString::to_string));
+    }
+}
+
 async fn read_host(state: &State, daemon: &Daemon) {
     state.links.send_replace(Some(crate::node::addresses::links(&state.options)));
     let own = Vec::from_iter(state.options.node.addresses().iter().filter_map(|address| address.parse().ok()));
@@ -301,6 +310,7 @@ pub(crate) async fn keep(state: &State) {
         let (started, applied) = (Instant::now(), daemon.apply(update).await);
         let result = if applied.is_ok() { "success" } else { "failure" };
         telemetry::metrics::NETWORK_UPDATES.with_label_values(&[result]).observe(started.elapsed().as_secs_f64());
+        report_failure(state, applied.as_ref().err());
         match applied {
             Ok(()) => drop(state.network_applied.send_replace(Applied { request, revision })),
             Err(error) => {

@@ -61,5 +61,10 @@ fn why_not_ready(state: &State, now: Timestamp) -> Option<String> {
     if let Some(failure) = state.tunnel.failure().filter(|failure| failure.is_cut_off) {
         return Some(format!("the network is encrypted, and the tunnel does not run: {}", failure.message));
     }
-    state.health.borrow().as_ref().filter(|outage| !outage.is_tolerated(now)).map(|outage| outage.message())
+    let outage = state.health.borrow().clone().filter(|outage| !outage.is_tolerated(now))?;
+    // The runtime gets its network only after the rules, and would report just that it has none.
+    match &state.network_faults.borrow().failure {
+        Some(why) => Some(format!("the network cannot be set up: {why}; run `balsa doctor` on the host")),
+        None => Some(outage.message()),
+    }
 }

@@ -431,6 +431,7 @@ impl Runtime for ContainerdRuntime {
             }
         }
         readiness(&response.status.unwrap_or_default().conditions)?;
+        self.trials.try_first().await?;
         self.trials.check()
     }
 

@@ -112,6 +112,8 @@ struct Evidence {
     failure: Option<(String, Instant)>,
     /// A pod has failed to start since the last trial began.
     is_suspected: bool,
+    /// The first trial has a result, or was not needed.
+    has_first_result: bool,
     is_running: bool,
     ended: Option<Instant>,
 }
@@ -138,7 +140,7 @@ impl Evidence {
     }
 }
 
-/// Runs a trial after a pod has failed to start, and repeats it for as long as it fails.
+/// Runs a trial at first and after a pod has failed to start, and repeats it for as long as it fails.
 pub(super) struct Monitor {
     trial: Trial,
     evidence: Mutex<Evidence>,
@@ -155,6 +157,24 @@ impl Monitor {
 
     pub(super) fn record_failure(&self, why: String) {
         self.evidence.lock().failure = Some((why, Instant::now()));
+    }
+
+    /// Runs the first trial in the pod network, so that a node is not ready before it has started a pod. A runtime that has
+    /// sandboxes needs none.
+    pub(super) async fn try_first(&self) -> Result<(), Error> {
+        if self.evidence.lock().has_first_result {
+            return Ok(());
+        }
+        let listing = request(cri::ListPodSandboxRequest::default(), QUICK);
+        let sandboxes = within(QUICK, self.trial.client().list_pod_sandbox(listing)).await.map_err(failed)?.items;
+        if sandboxes.iter().all(|sandbox| sandbox.labels.contains_key(LABEL)) {
+            match self.trial.run("", Network::Pod).await {
+                Outcome::Unknown => return Err(Error::Failed("the trial pod did not start in time".into())),
+                outcome => self.evidence.lock().end(outcome, Instant::now()),
+            }
+        }
+        self.evidence.lock().has_first_result = true;
+        Ok(())
     }
 
     /// Returns the latest result, and starts a trial in the background if one is due.
