@@ -275,6 +275,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         pipes: state.join("exec"),
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
+        shared_cni_conf: config.runtime_socket.is_some().then(|| network.cni_conf.clone()),
     });
     if let Some((daemon, _)) = &mut daemon {
         daemon.report_to(&runtime);

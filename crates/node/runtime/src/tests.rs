@@ -210,6 +210,7 @@ async fn containerd_keeps_the_contract() {
     let socket = Daemon::socket(&contained.state);
     crate::containerd::import(&socket, &shell_image(dir.path())).await.unwrap();
     let runtime = ContainerdRuntime::new(ContainerdOptions {
+        shared_cni_conf: Some(dir.path().join("cni")),
         socket: socket.clone(),
         worker: "worker-1".into(),
         cgroup_parent: contained.cgroup.clone(),
@@ -220,8 +221,12 @@ async fn containerd_keeps_the_contract() {
         is_private: true,
     });
     std::fs::create_dir_all(dir.path().join("cni")).unwrap();
-    // The contract's pods are on the host's network, but containerd calls itself ready only with one.
-    let conf = r#"{"cniVersion":"0.4.0","name":"none","plugins":[{"type":"loopback"}]}"#;
+    // The contract's pods are on the host's network, but the runtime is healthy only after a trial pod has got an address.
+    let plugin = Daemon::helpers(&dir.path().join("containerd")).join("pretend");
+    let result = r#"{"cniVersion":"0.4.0","interfaces":[{"name":"eth0"}],"ips":[{"version":"4","interface":0,"address":"192.0.2.2/24"}]}"#;
+    std::fs::write(&plugin, format!("#!/bin/sh\necho '{result}'\n")).unwrap();
+    std::fs::set_permissions(&plugin, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let conf = r#"{"cniVersion":"0.4.0","name":"none","plugins":[{"type":"pretend"}]}"#;
     std::fs::write(dir.path().join("cni/10-none.conflist"), conf).unwrap();
     let supervised = tokio::spawn(daemon.supervise());
     let started = Instant::now();
@@ -230,6 +235,13 @@ async fn containerd_keeps_the_contract() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     keeps_the_contract(&runtime, dir.path()).await;
+
+    // Another plugin's installer adds a configuration that containerd would prefer.
+    let other = dir.path().join("cni/05-other.conflist");
+    std::fs::write(&other, conf).unwrap();
+    assert!(matches!(runtime.healthy().await, Err(crate::Error::CannotStartPods(why)) if why.contains("05-other")));
+    assert!(runtime.start_sandbox(&sandbox(dir.path(), 1)).await.is_err());
+    std::fs::remove_file(other).unwrap();
 
     // containerd dies under a running container: it is started again, and nothing else happened.
     let pod = sandbox(dir.path(), 1);

@@ -20,6 +20,7 @@ const POD_STEPS: usize = 7;
 static CONTAINERD: LazyLock<(ContainerdRuntime, tokio::runtime::Runtime)> = LazyLock::new(|| {
     let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let options = ContainerdOptions {
+        shared_cni_conf: None,
         socket: "/nonexistent".into(),
         worker: "a".into(),
         cgroup_parent: "/balsa".into(),

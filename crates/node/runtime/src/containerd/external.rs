@@ -24,6 +24,23 @@ pub struct External {
     pub registries: Option<Vec<PathBuf>>,
 }
 
+/// Fails if another network's configuration precedes the worker's. containerd follows the directory while it runs.
+pub(super) fn check_cni_order(directory: &Path) -> Result<(), String> {
+    let entries = match std::fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| format!("cannot read {}: {error}", directory.display()))?,
+    };
+    let names = entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let is_config = |name: &str| [".conf", ".conflist", ".json"].iter().any(|suffix| name.ends_with(suffix));
+    match names.filter(|name| is_config(name) && name.as_str() < CNI_FILE).min() {
+        Some(name) => Err(format!(
+            "containerd would use {} instead of {CNI_FILE}; remove or rename that file",
+            directory.join(name).display()
+        )),
+        None => Ok(()),
+    }
+}
+
 impl External {
     /// Reads the configuration of the containerd at `socket`, and verifies that it can run this worker's pods.
     pub async fn inspect(socket: &Path) -> Result<External, Error> {
@@ -74,16 +91,7 @@ impl External {
                 "the CNI plugin {plugin} is not in {directory}; install it there, or change containerd's bin_dir"
             ));
         }
-        let names = std::fs::read_dir(&self.cni_conf).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        let mut names = names.map(|name| name.to_string_lossy().into_owned());
-        let is_config = |name: &str| [".conf", ".conflist", ".json"].iter().any(|suffix| name.ends_with(suffix));
-        match names.find(|name| is_config(name) && name.as_str() < CNI_FILE) {
-            Some(name) => Err(format!(
-                "containerd would use {} instead of {CNI_FILE}; remove or rename that file",
-                self.cni_conf.join(name).display()
-            )),
-            None => Ok(()),
-        }
+        check_cni_order(&self.cni_conf)
     }
 
     /// The parent of the pods' cgroups in the form that the cgroup driver expects, given its path such as `/balsa/1a2b`.

@@ -100,6 +100,8 @@ pub struct ContainerdOptions {
     pub is_private: bool,
     /// Images that are never garbage collected.
     pub pinned: std::collections::BTreeSet<String>,
+    /// The directory of the CNI configuration, if other programs can write to it.
+    pub shared_cni_conf: Option<PathBuf>,
 }
 
 pub struct ContainerdRuntime {
@@ -225,6 +227,12 @@ impl ContainerdRuntime {
             features: Mutex::default(),
             features_read: Mutex::default(),
         }
+    }
+
+    /// A pod in another plugin's network would be ready without DNS, Services and policies.
+    fn check_pod_network(&self) -> Result<(), Error> {
+        let Some(directory) = &self.options.shared_cni_conf else { return Ok(()) };
+        external::check_cni_order(directory).map_err(Error::CannotStartPods)
     }
 
     fn client(&self) -> RuntimeServiceClient<Channel> {
@@ -431,6 +439,7 @@ impl Runtime for ContainerdRuntime {
             }
         }
         readiness(&response.status.unwrap_or_default().conditions)?;
+        self.check_pod_network()?;
         self.trials.try_first().await?;
         self.trials.check()
     }
@@ -498,6 +507,7 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn start_sandbox(&self, spec: &SandboxSpec) -> Result<String, Error> {
+        self.check_pod_network()?;
         std::fs::create_dir_all(&spec.log_dir).map_err(|source| Error::Io {
             action: "creating",
             path: spec.log_dir.display().to_string(),
