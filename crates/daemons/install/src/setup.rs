@@ -11,6 +11,7 @@ use member::files::{Bootstrap, DataDir};
 use member::startup::Site;
 use pki::token::Token;
 use serde_json::{Value, json};
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -119,6 +120,8 @@ struct Draft {
     role: Role,
     path: PathBuf,
     fields: Value,
+    /// The host has been tried as a worker. A file can be written twice.
+    is_tried: Cell<bool>,
 }
 
 impl Draft {
@@ -156,7 +159,7 @@ impl Draft {
             }
             fields["publicAddress"] = public.to_string().into();
         }
-        Ok(Draft { role, path, fields })
+        Ok(Draft { role, path, fields, is_tried: Cell::new(false) })
     }
 
     /// Sets the address, and a master's VIP. `peer` selects the route.
@@ -184,6 +187,10 @@ impl Draft {
         Ok(worker)
     }
 
+    fn api_port(&self) -> u16 {
+        self.fields["apiPort"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(API_PORT)
+    }
+
     fn address(&self) -> Option<IpAddr> {
         Some((self.fields["address"].as_str()?, 0).to_socket_addrs().ok()?.next()?.ip())
     }
@@ -207,6 +214,11 @@ impl Draft {
                 Config::Worker(config) => Site::of_worker(&self.path, config)?,
             };
             site.check_place()?;
+            if let Config::Worker(worker) = &config
+                && !self.is_tried.replace(true)
+            {
+                crate::doctor::trials::require(worker)?;
+            }
             finish(&config).inspect(|_| site.reset())
         };
         Config::load(&self.path).and_then(set_up).inspect_err(|_| _ = std::fs::remove_file(&self.path))
@@ -366,11 +378,6 @@ fn print_starts(first: &Draft, worker: Option<&Draft>) {
     }
     let configs =
         Vec::from_iter(std::iter::once(first).chain(worker).filter_map(|draft| Config::load(&draft.path).ok()));
-    let has_worker = configs.iter().any(|config| matches!(config, Config::Worker(_)));
-    if has_worker && crate::doctor::checks::lacks_kernel_feature("br_netfilter") {
-        println!("\nThis kernel lacks the module br_netfilter, so a pod with a NetworkPolicy will not start here.");
-        println!("  Install the modules of the running kernel.");
-    }
     for blocked in crate::doctor::firewall::blocked_at_first(&configs) {
         println!("\nThe firewall of this host drops {}.\n  {}", blocked.connections, blocked.remedy);
     }
@@ -411,15 +418,19 @@ fn join_with_worker(master: &Draft, args: &JoinArgs, server: String, scratch: &D
     let admin = crate::administrator::Administrator::issue(&server, scratch)?;
     let (mut worker, _) =
         draft_joining(&args.host.of_worker(), server, &admin.worker_token()?, scratch, args.allow_plain_network)?;
-    master.write(|config| {
-        let Config::Master(config) = config else { bail!("the configuration is not a master's") };
-        config.key_file().keys_for(&Stored::Nothing)?;
-        if let Some(masters) = worker.fields["masters"].as_array_mut() {
-            masters.retain(|known| *known != config.api_addr());
-            masters.insert(0, config.api_addr().into());
-        }
-        admin.write_kubeconfig(config)?;
-        worker.write_with_key()
+    let own = host_port(master.fields["address"].as_str().unwrap_or_default(), master.api_port());
+    if let Some(masters) = worker.fields["masters"].as_array_mut() {
+        masters.retain(|known| *known != own);
+        masters.insert(0, own.into());
+    }
+    // The worker is tried before anything is written for the master.
+    worker.write(|of_worker| {
+        master.write(|config| {
+            let Config::Master(config) = config else { bail!("the configuration is not a master's") };
+            config.key_file().keys_for(&Stored::Nothing)?;
+            admin.write_kubeconfig(config)?;
+            of_worker.key_file().keys_for(&Stored::Nothing).map(drop)
+        })
     })?;
     Ok(worker)
 }

@@ -493,3 +493,8 @@ pub async fn clear_rules() -> Result<(), Error> {
     let script = nft::reset() + &isolation::Isolation::default().prepare(&isolation::Limits::default(), true).await;
     command::run("nft", &["-f", "-"], &script).await.map(drop)
 }
+
+/// Has `nft` and the kernel check a sample of each kind of rule. Nothing is changed.
+pub async fn try_rules(family: nft::Family) -> Result<(), Error> {
+    command::run("nft", &["--check", "-f", "-"], &netplan::sample::script(family)).await.map(drop)
+}

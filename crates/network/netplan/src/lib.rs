@@ -24,6 +24,7 @@ pub mod reach;
 pub mod registration;
 pub mod routes;
 mod rules;
+pub mod sample;
 pub mod service_budget;
 mod shards;
 pub mod suspicion;

@@ -10,6 +10,7 @@ pub mod copy;
 pub mod counters;
 pub mod guard;
 pub mod host_logs;
+pub mod host_trials;
 pub mod image;
 pub mod inherited;
 pub mod mounts;

@@ -41,6 +41,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             if worker.runtime != "process" {
                 findings.push(cgroups());
                 findings.push(kernel());
+                findings.extend(super::trials::check(worker));
                 findings.extend(super::network::of_worker(worker));
                 findings.push(firewall::check_forwarding(worker));
                 findings.extend(swap(&read("/proc/swaps"), &read("/proc/sys/kernel/osrelease"), worker.pod_swap));
@@ -87,7 +88,7 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn existing(path: &Path) -> &Path {
+pub(super) fn existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."))
 }
 
@@ -380,15 +381,11 @@ fn modules() -> String {
     read(modules.join("modules.dep")) + &read(modules.join("modules.builtin"))
 }
 
-pub(crate) fn lacks_kernel_feature(name: &str) -> bool {
-    !is_known(name, &modules())
-}
-
 fn is_known(name: &str, available: &str) -> bool {
     match name {
         _ if Path::new("/sys/module").join(name).exists() || available.contains(&format!("/{name}.ko")) => true,
         "overlay" => read("/proc/filesystems").contains("overlay"),
-        "br_netfilter" | "bridge" => Path::new("/proc/sys/net/bridge").exists(),
+        "bridge" => Path::new("/proc/sys/net/bridge").exists(),
         "nf_tables" => firewall::read().is_ok(),
         "veth" => read("/proc/kallsyms").contains(" veth_"),
         "sch_ingress" => read("/proc/kallsyms").contains(" ingress_init"),
@@ -399,8 +396,7 @@ fn is_known(name: &str, available: &str) -> bool {
 
 fn kernel() -> Finding {
     let available = modules();
-    let needed =
-        ["overlay", "bridge", "br_netfilter", "veth", "vxlan", "nf_tables", "nf_conntrack", "sch_ingress", "cls_bpf"];
+    let needed = ["overlay", "bridge", "veth", "vxlan", "nf_tables", "nf_conntrack", "sch_ingress", "cls_bpf"];
     match needed.into_iter().filter(|name| !is_known(name, &available)).collect::<Vec<_>>()[..] {
         [] => Finding::ok("kernel", needed.join(", ")),
         ref missing => Finding::new(

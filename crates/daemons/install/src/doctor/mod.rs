@@ -1,8 +1,9 @@
 //! `balsa doctor`: checks a host, and gives a remedy for each problem. It changes no setting.
 
-pub(crate) mod checks;
+mod checks;
 pub(crate) mod firewall;
 mod network;
+pub(crate) mod trials;
 mod volumes;
 
 use crate::{CONFIG_DIR, Config};
