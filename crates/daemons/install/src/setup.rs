@@ -19,7 +19,7 @@ use std::time::Duration;
 const API_PORT: u16 = 6443;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-#[derive(Clone, clap::Args)]
+#[derive(Clone, Default, clap::Args)]
 pub struct HostArgs {
     /// Name of this member. Default: the host name.
     #[arg(long)]
@@ -44,6 +44,9 @@ pub struct HostArgs {
     /// `-worker`.
     #[arg(long)]
     worker: bool,
+    /// Leave this worker's initialization and the load balancers to a cloud controller manager.
+    #[arg(long, value_name = "PROVIDER", value_parser = ["external"])]
+    cloud_provider: Option<String>,
 }
 
 impl HostArgs {
@@ -54,8 +57,10 @@ impl HostArgs {
             name.push("-worker");
             PathBuf::from(name)
         };
+        // A cloud provider reports the Node's public address.
+        let public_address = if self.cloud_provider.is_some() { None } else { self.public_address.clone() };
         HostArgs {
-            public_address: self.public_address.clone().map(|public| PublicAddress { port: None, ..public }),
+            public_address: public_address.map(|public| PublicAddress { port: None, ..public }),
             data_dir: self.data_dir.as_ref().map(own),
             key_file: self.key_file.as_ref().map(own),
             ..self.clone()
@@ -158,6 +163,13 @@ impl Draft {
                 bail!("--public-address: a worker's public address has no port; specify {}", public.host);
             }
             fields["publicAddress"] = public.to_string().into();
+        }
+        match (&args.cloud_provider, role) {
+            (Some(provider), Role::Worker) => fields["cloudProvider"] = provider.as_str().into(),
+            (Some(_), _) if !args.worker => {
+                bail!("--cloud-provider applies to a worker; add --worker, or omit it on a master")
+            }
+            _ => {}
         }
         Ok(Draft { role, path, fields, is_tried: Cell::new(false) })
     }
@@ -554,6 +566,7 @@ mod tests {
             config_dir: Some(path("etc")),
             key_file: None,
             worker: true,
+            cloud_provider: None,
         };
         let args = InitArgs {
             config: None,
@@ -585,5 +598,24 @@ mod tests {
         let printed = next_steps(&master, &serde_json::from_str(&read(member::files::BOOTSTRAP)).unwrap(), true);
         let servers = printed.lines().filter_map(|line| line.strip_prefix("  balsa join ")?.split(' ').next());
         assert_eq!(Vec::from_iter(servers), ["127.0.0.1:6443", "shop.example:16443", "127.0.0.1:6443"]);
+    }
+
+    #[test]
+    fn only_a_worker_gets_the_cloud_provider() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = |worker| HostArgs {
+            name: Some("one".into()),
+            public_address: "shop.example".parse().ok(),
+            data_dir: Some(dir.path().join("data")),
+            config_dir: Some(dir.path().into()),
+            cloud_provider: Some("external".into()),
+            worker,
+            ..HostArgs::default()
+        };
+        assert!(Draft::new(Role::Master, &host(false)).is_err_and(|error| error.to_string().contains("--worker")));
+        let master = Draft::new(Role::Master, &host(true)).unwrap();
+        let worker = master.worker_beside(&host(true)).unwrap();
+        assert!(master.fields["cloudProvider"].is_null() && worker.fields["publicAddress"].is_null());
+        assert_eq!(worker.fields["cloudProvider"], "external");
     }
 }
