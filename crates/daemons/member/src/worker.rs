@@ -27,7 +27,8 @@ const WAITING: &str = "Waiting for a master";
 const ENDING_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub fn run(path: &Path) -> Result<()> {
-    let config = WorkerConfig::load(path)?;
+    let mut config = WorkerConfig::load(path)?;
+    add_role_label(path, &mut config.labels);
     // The ingress proxy has two sockets for each client.
     cli_support::allow_open_files();
     let site = Site::of_worker(path, &config)?;
@@ -69,6 +70,14 @@ pub fn run(path: &Path) -> Result<()> {
         dir.0.display(),
         dir.path(DUPLICATE).display()
     )
+}
+
+/// A master has no Node, and the charts of cloud controllers select control-plane nodes. `path` is the worker's configuration,
+/// which `balsa init` and `balsa join` put next to that of the host's master.
+fn add_role_label(path: &Path, labels: &mut std::collections::BTreeMap<String, String>) {
+    if path.with_file_name("master.yaml").exists() {
+        labels.entry("node-role.kubernetes.io/control-plane".into()).or_default();
+    }
 }
 
 /// Stops every pod at once, and deletes nothing of their data.
@@ -494,4 +503,20 @@ async fn serve(
     stop_sender.send_replace(true);
     agent.await?;
     Ok(cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_on_a_masters_host_is_a_control_plane_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut labels = Default::default();
+        add_role_label(&dir.path().join("worker.yaml"), &mut labels);
+        assert!(labels.is_empty());
+        std::fs::write(dir.path().join("master.yaml"), "").unwrap();
+        add_role_label(&dir.path().join("worker.yaml"), &mut labels);
+        assert_eq!(labels["node-role.kubernetes.io/control-plane"], "");
+    }
 }
