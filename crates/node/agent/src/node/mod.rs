@@ -182,7 +182,7 @@ impl Machine {
             kernel_version: uname.map(|u| u.release().to_string_lossy().into_owned()).unwrap_or_default(),
             os_image: pretty.trim_matches('"').into(),
             machine_id: read("/etc/machine-id").trim().into(),
-            boot_id: read("/proc/sys/kernel/random/boot_id").trim().into(),
+            boot_id: boot_id(),
         }
     }
 }
@@ -206,10 +206,22 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
+fn boot_id() -> String {
+    let of_container = Path::new(host_os::container::BOOT_ID).exists();
+    read(if of_container { host_os::container::BOOT_ID } else { "/proc/sys/kernel/random/boot_id" }).trim().into()
+}
+
 fn memory_bytes() -> i64 {
-    let meminfo = read("/proc/meminfo");
+    // A host's root cgroup has no limit. In a container, the root is the container's cgroup.
+    let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"].map(read);
+    usable_memory(&read("/proc/meminfo"), &limits)
+}
+
+/// `limits` has the contents of the files with a cgroup's limit.
+fn usable_memory(meminfo: &str, limits: &[String]) -> i64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")).unwrap_or("0 kB");
-    line.split_whitespace().next().and_then(|kib| kib.parse::<i64>().ok()).unwrap_or(0) * 1024
+    let total = line.split_whitespace().next().and_then(|kib| kib.parse::<i64>().ok()).unwrap_or(0) * 1024;
+    limits.iter().filter_map(|limit| limit.trim().parse().ok()).fold(total, i64::min)
 }
 
 fn disk_bytes(dir: &Path) -> i64 {
@@ -405,4 +417,15 @@ pub(crate) fn status(state: &State) -> Value {
         status["images"] = images.clone().into();
     }
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_in_a_container_has_the_containers_memory() {
+        let usable = |limit: &str| usable_memory("MemTotal:  4 kB\n", &[limit.into(), String::new()]);
+        assert_eq!(["max\n", "9223372036854771712\n", "2048\n"].map(usable), [4_096, 4_096, 2_048]);
+    }
 }

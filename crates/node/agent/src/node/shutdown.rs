@@ -33,6 +33,9 @@ impl Progress {
 }
 
 async fn is_host_stopping() -> bool {
+    if std::path::Path::new(host_os::container::STOPPING).exists() {
+        return true;
+    }
     let mut command = tokio::process::Command::new("systemctl");
     let output = command.arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true).output();
     matches!(timeout(QUERY_MAX, output).await, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
