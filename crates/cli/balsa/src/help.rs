@@ -5,7 +5,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Deploy an application", &["deploy", "app", "apply", "rollout", "image", "import", "start", "volume", "delete"]),
     ("Inspect and debug", &["status", "problems", "get", "describe", "logs", "exec", "top", "ui", "explain", "plan"]),
-    ("Set up a host", &["init", "join", "doctor", "master", "worker"]),
+    ("Set up a host", &["init", "join", "run", "doctor", "master", "worker"]),
     ("Operate the cluster", &["notify", "members", "node", "network", "upgrade", "backup", "recover", "rejoin"]),
     ("Manage access and keys", &["kubeconfig", "token", "revoke", "ca", "encryption"]),
     ("Develop and test", &["dev", "chaos", "hollow"]),

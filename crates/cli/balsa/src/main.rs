@@ -81,6 +81,14 @@ enum Command {
         after_help = "Examples:\n  balsa join 10.0.0.100 --token TOKEN\n  balsa join 10.0.0.1 --worker --token MASTER_TOKEN"
     )]
     Join(install::setup::JoinArgs),
+    /// Run a master and a worker as the first process of a container.
+    ///
+    /// Creates or joins a cluster at the first start, restarts a member that exits, and prints a line when the node is
+    /// ready. The container needs --privileged. See docs/operations/container.md.
+    #[command(after_help = "Examples:\n  \
+        balsa run --published 127.0.0.1:16443 --manifests /manifests\n  \
+        balsa run --cluster-file /shared/cluster.json")]
+    Run(Box<install::run::Args>),
     /// Check this host and its configuration, and print a remedy for each problem.
     ///
     /// Exits with 1 if a check fails. Warnings do not affect the exit code.
@@ -361,6 +369,7 @@ fn run() -> u8 {
         Command::Master { config, pause_controllers: true } => master::run(&config, master::Controllers::Paused),
         Command::Init(args) => install::setup::init(&args, &backup::restore_from_bucket),
         Command::Join(args) => install::setup::join(&args),
+        Command::Run(args) => install::run::run(args),
         Command::Doctor(args) => install::doctor::run(&args),
         Command::Encryption(verb) => install::encryption::run(&verb),
         Command::Version { output } => {

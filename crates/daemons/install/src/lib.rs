@@ -1,4 +1,4 @@
-//! The commands that prepare and check a host: `balsa init`, `join`, `doctor` and `encryption`.
+//! The commands that prepare and check a host: `balsa init`, `join`, `run`, `doctor` and `encryption`.
 
 #[macro_use]
 extern crate cli_support;
@@ -8,6 +8,7 @@ pub mod doctor;
 pub mod encryption;
 mod host;
 mod ranges;
+pub mod run;
 pub mod setup;
 
 use anyhow::{Context, Result};

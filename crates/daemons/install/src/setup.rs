@@ -16,34 +16,34 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const API_PORT: u16 = 6443;
+pub(crate) const API_PORT: u16 = 6443;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Default, clap::Args)]
 pub struct HostArgs {
     /// Name of this member. Default: the host name.
     #[arg(long)]
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Address of this host's interface at which other hosts reach it. Default: detected.
     #[arg(long)]
-    address: Option<String>,
+    pub(crate) address: Option<String>,
     /// IP address or name that leads to this host through NAT or a port forward, as on a rented server. For a master, it can
     /// have the forwarded port of the API.
     #[arg(long, value_name = "ADDRESS")]
     public_address: Option<PublicAddress>,
     /// Data directory. Default: /var/lib/balsa for a master, /var/lib/balsa-worker for a worker.
     #[arg(long)]
-    data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
     /// Directory in which the configuration is written. Default: /etc/balsa.
     #[arg(long)]
-    config_dir: Option<PathBuf>,
+    pub(crate) config_dir: Option<PathBuf>,
     /// File for the key that encrypts the data directory. Default: next to the configuration.
     #[arg(long)]
     key_file: Option<PathBuf>,
     /// Make this host a worker as well as a master. The worker's paths are those of --data-dir and --key-file, followed by
     /// `-worker`.
     #[arg(long)]
-    worker: bool,
+    pub(crate) worker: bool,
     /// Leave this worker's initialization and the load balancers to a cloud controller manager.
     #[arg(long, value_name = "PROVIDER", value_parser = ["external"])]
     cloud_provider: Option<String>,
@@ -68,7 +68,7 @@ impl HostArgs {
     }
 }
 
-#[derive(clap::Args)]
+#[derive(Default, clap::Args)]
 pub struct InitArgs {
     /// Use this configuration file instead of writing one.
     #[arg(long, conflicts_with_all = ["HostArgs", "vip", "profile", "pod_network", "load_balancer_pool", "encrypt_network"])]
@@ -118,6 +118,10 @@ pub struct JoinArgs {
     allow_plain_network: bool,
     #[command(flatten)]
     host: HostArgs,
+}
+
+pub(crate) fn configuration_text(fields: &Value) -> Result<String> {
+    Ok(format!("# See docs/reference/configuration.md for all keys.\n{}", serde_saphyr::to_string(fields)?))
 }
 
 /// A configuration that has not been written yet.
@@ -214,8 +218,7 @@ impl Draft {
     /// Writes the file, and removes it again unless it is valid and `finish` succeeds.
     fn write<T>(&self, finish: impl FnOnce(&Config) -> Result<T>) -> Result<T> {
         let directory = DataDir(self.path.parent().unwrap_or(Path::new("/")).into());
-        let text =
-            format!("# See docs/reference/configuration.md for all keys.\n{}", serde_saphyr::to_string(&self.fields)?);
+        let text = configuration_text(&self.fields)?;
         let written = std::fs::create_dir_all(&directory.0).map_err(anyhow::Error::from);
         written
             .and_then(|()| directory.write(&format!("{}.yaml", self.role.name()), &text))
@@ -310,6 +313,28 @@ pub fn init(args: &InitArgs, restore: RestoreCluster) -> Result<()> {
     if let Some(config) = &args.config {
         return member::join::init(config);
     }
+    let Created { master, worker, bootstrap, config } = create(args)?;
+    println!("Created a new cluster.");
+    print_starts(&master, worker.as_ref());
+    print!("{}", next_steps(&config, &bootstrap, args.host.worker));
+    member::join::print_recovery_key(&bootstrap);
+    Ok(())
+}
+
+/// As `balsa init`, but it prints no secret.
+pub(crate) fn init_silently(host: HostArgs, profile: &str) -> Result<()> {
+    create(&InitArgs { host, profile: Some(profile.into()), ..InitArgs::default() }).map(drop)
+}
+
+/// The first host of a new cluster.
+struct Created {
+    master: Draft,
+    worker: Option<Draft>,
+    bootstrap: Bootstrap,
+    config: Box<MasterConfig>,
+}
+
+fn create(args: &InitArgs) -> Result<Created> {
     let mut draft = Draft::new(Role::Master, &args.host)?;
     // An address for documentation, which selects the default route.
     draft.locate(&args.host, args.vip, ([192, 0, 2, 1], API_PORT).into())?;
@@ -347,11 +372,7 @@ pub fn init(args: &InitArgs, restore: RestoreCluster) -> Result<()> {
             created
         }
     };
-    println!("Created a new cluster.");
-    print_starts(&draft, worker.as_ref());
-    print!("{}", next_steps(&config, &bootstrap, args.host.worker));
-    member::join::print_recovery_key(&bootstrap);
-    Ok(())
+    Ok(Created { master: draft, worker, bootstrap, config })
 }
 
 /// Masters join at the private address, because they must reach each other there anyway.
@@ -407,6 +428,27 @@ fn with_port(address: &str) -> Result<String> {
 }
 
 pub fn join(args: &JoinArgs) -> Result<()> {
+    let Joined { first, worker, cluster_id } = configure_joining(args)?;
+    println!("Configured this host as a {} of cluster {cluster_id}.", first.role.name());
+    print_starts(&first, worker.as_ref());
+    Ok(())
+}
+
+/// As `balsa join`, but it prints no next steps.
+pub(crate) fn join_silently(host: HostArgs, server: &str, token: &str) -> Result<()> {
+    configure_joining(&JoinArgs { server: server.into(), token: token.into(), allow_plain_network: false, host })
+        .map(drop)
+}
+
+/// A further host of a cluster.
+struct Joined {
+    first: Draft,
+    /// The worker on a master's host.
+    worker: Option<Draft>,
+    cluster_id: String,
+}
+
+fn configure_joining(args: &JoinArgs) -> Result<Joined> {
     let (server, scratch) = (with_port(&args.server)?, tempfile::tempdir()?);
     let scratch_dir = DataDir(scratch.path().into());
     let (draft, cluster_id) =
@@ -415,9 +457,7 @@ pub fn join(args: &JoinArgs) -> Result<()> {
     if worker.is_none() {
         draft.write_with_key()?;
     }
-    println!("Configured this host as a {} of cluster {cluster_id}.", draft.role.name());
-    print_starts(&draft, worker.as_ref());
-    Ok(())
+    Ok(Joined { first: draft, worker, cluster_id })
 }
 
 /// Writes both configurations or neither, and a kubeconfig as `init` does. `scratch` has a master's certificate.
