@@ -1,8 +1,8 @@
-//! Cross-compiles the binary for arm64 with Debian's toolchain.
+//! Debian's toolchain for arm64, and the check of its result under QEMU.
 
 use crate::package::Target;
-use crate::setup;
-use crate::{step, target_dir};
+use crate::setup::{self, Setup};
+use crate::step;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::net::TcpListener;
@@ -10,35 +10,30 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use testkit::dev::{output, wait};
 
-const TRIPLE: &str = "aarch64-unknown-linux-gnu";
-const SYSROOT: &str = "/usr/aarch64-linux-gnu";
+pub(crate) const TRIPLE: &str = "aarch64-unknown-linux-gnu";
+pub(crate) const COMPILER: &str = "aarch64-linux-gnu-g++";
+pub(crate) const EMULATOR: &str = "qemu-aarch64";
+/// They apply only to a build for that target.
+pub(crate) const VARIABLES: [(&str, &str); 2] = [
+    ("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"),
+    ("BINDGEN_EXTRA_CLANG_ARGS_aarch64_unknown_linux_gnu", "-I/usr/aarch64-linux-gnu/include"),
+];
 
-pub(crate) fn build(architecture: &str) -> Result<Target> {
-    ensure!(architecture == "arm64", "--arch: {architecture} cannot be cross-built; use arm64");
-    setup::prepare_programs(&[("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"), ("qemu-aarch64", "qemu-user")])?;
+pub(crate) fn prepare() -> Result<Setup> {
+    setup::prepare_programs(&[(COMPILER, "g++-aarch64-linux-gnu")])?;
     let libraries = output(Command::new("rustc").args(["--print", "target-libdir", "--target", TRIPLE]), "")?;
     if !Path::new(libraries.trim()).exists() {
         step("installing Rust's arm64 library", "seconds", Command::new("rustup").args(["target", "add", TRIPLE]))?;
     }
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--profile", "dist", "--locked", "-p", "balsa", "--target", TRIPLE]);
-    command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
-    command.env("BINDGEN_EXTRA_CLANG_ARGS", format!("-I{SYSROOT}/include"));
-    // jemalloc runs on pages up to the size that it was built for. Some arm64 kernels use 16 or 64 KiB.
-    command.env("JEMALLOC_SYS_WITH_LG_PAGE", "16").env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
-    step("building for arm64", "over an hour the first time on 2 cores", &mut command)?;
-    let binary = target_dir().join(TRIPLE).join("dist/balsa");
-    let target = Target {
-        binary,
-        architecture: "aarch64".into(),
-        debian: architecture.into(),
-        emulator: &["qemu-aarch64", "-L", SYSROOT],
-    };
+    setup::prepare_cross(TRIPLE)
+}
+
+pub(crate) fn check(target: &Target) -> Result<()> {
     let dir = testkit::dev::new_temp_dir("arm64")?;
-    let checked = check_master(&target, &dir).context("running the arm64 master under qemu-user");
+    let checked = check_master(target, &dir).context("running the arm64 master under qemu-user");
     checked.and(std::fs::remove_dir_all(&dir).map_err(Into::into))?;
     eprintln!("== the arm64 master served a write under qemu-user");
-    Ok(target)
+    Ok(())
 }
 
 /// Starts a single master on loopback, with its files in `dir`, and checks that it serves.

@@ -7,6 +7,7 @@ mod bench;
 mod build_cache;
 mod compare;
 mod cross;
+mod debian;
 mod demo;
 mod etcd;
 mod fields;
@@ -127,9 +128,10 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             frozen, cut off and stopped (100 each) under 500
                             writes/s: ms until writes and binds go on; fails
                             when a target is missed
-cargo xtask package [--arch arm64]
-                            a .deb, a tarball and SHA256SUMS, in target/package;
-                            a cross-build must serve a write under qemu-user
+cargo xtask package [--arch arm64] [--format tar,deb,rpm,image]
+                            a static binary in each format, and SHA256SUMS, in
+                            target/package; BALSA_BINARY replaces the build; a
+                            cross-build must serve a write under qemu-user
 cargo xtask build           the release binary, with RocksDB from the cache
 
 The demo and the tests link conda-forge's RocksDB if micromamba is installed.
@@ -163,8 +165,7 @@ fn main() -> Result<()> {
         ["bench", name, flags @ ..] => bench::run(name, flags),
         ["fuzz"] => test::fuzz("600"),
         ["fuzz", seconds] => test::fuzz(seconds),
-        ["package"] => package::run(None),
-        ["package", "--arch", architecture] => package::run(Some(architecture)),
+        ["package", flags @ ..] => package::run(flags),
         ["build"] => build(&setup::prepare(Purpose::Build)?),
         [] | ["help" | "--help" | "-h"] => {
             println!("{HELP}");

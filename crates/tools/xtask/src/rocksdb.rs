@@ -32,21 +32,12 @@ impl Library {
     }
 }
 
-/// How the compiler receives RocksDB's source files.
-#[derive(Clone, Copy, PartialEq)]
-enum Sources {
-    /// One at a time, as in RocksDB's releases.
-    Separate,
-    /// In groups, as in its `unity.a` target. Most of the compiler's time goes to headers, which a group reads only once.
-    Unity,
-}
-
-pub(crate) fn for_distribution() -> Result<Library> {
-    if is_in_environment()? {
+/// `target` is the triple of a cross build.
+pub(crate) fn for_distribution(target: Option<&str>) -> Result<Library> {
+    if target.is_none() && is_in_environment()? {
         return Ok(Library::FromEnvironment);
     }
-    compile("== Packages and benchmarks link RocksDB statically, so it is compiled now.", Sources::Separate)
-        .map(Library::Compiled)
+    compile("== Packages and benchmarks link RocksDB statically, so it is compiled now.", target).map(Library::Compiled)
 }
 
 /// conda-forge's library if it is in the cache or can be installed, and otherwise a compiled one.
@@ -62,16 +53,14 @@ pub(crate) fn for_this_host() -> Result<Library> {
         return Ok(Library::Conda(directory));
     }
     if !exists("micromamba") {
-        return compile(HOW_TO_SKIP, Sources::Unity).map(Library::Compiled);
+        return compile(HOW_TO_SKIP, None).map(Library::Compiled);
     }
     let mut install = Command::new("micromamba");
     // The other variant links a second jemalloc.
     install.args(["create", "-q", "-y", "-c", "conda-forge", &format!("rocksdb={version}=*default"), "-p"]).arg(prefix);
     match step("installing conda-forge's RocksDB", "seconds", &mut install) {
         Ok(()) => Ok(Library::Conda(directory)),
-        Err(error) => {
-            compile(&format!("== RocksDB is compiled now, because {error:#}"), Sources::Unity).map(Library::Compiled)
-        }
+        Err(error) => compile(&format!("== RocksDB is compiled now, because {error:#}"), None).map(Library::Compiled),
     }
 }
 
@@ -100,15 +89,15 @@ fn locked(name: &str) -> Result<String> {
 /// Lets RocksDB compute checksums in hardware. In software, they take about 8 % of the CPU time of batches of 2 KiB writes.
 /// On arm64, RocksDB detects the instructions at run time. SSE 4.2 is part of x86-64-v2, and `raft-disk` rejects a CPU that
 /// lacks it. PCLMULQDQ is part of no level, so it is not used.
-const CPU_FEATURES: &str = if cfg!(target_arch = "x86_64") { "-C target-feature=+sse4.2" } else { "" };
+const X86_FEATURES: &str = "-C target-feature=+sse4.2";
 
 /// Builds the static library, unless it is in the cache. `advice` is printed before a build.
-fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
+///
+/// The compiler gets the files in groups, as in RocksDB's `unity.a` target. Most of its time goes to headers, which a group
+/// reads only once.
+fn compile(advice: &str, target: Option<&str>) -> Result<PathBuf> {
     let (bindings, sys) = (locked("rocksdb")?, locked("librocksdb-sys")?);
-    let (variant, takes) = match sources {
-        Sources::Separate => ("crc", "up to about 30 min on 2 cores"),
-        Sources::Unity => ("unity", "about 11 min on 2 cores"),
-    };
+    let variant = target.unwrap_or("unity");
     let directory = cache()?.join(format!("librocksdb-{sys}-{variant}"));
     if directory.join("librocksdb.a").exists() {
         return Ok(directory);
@@ -120,22 +109,22 @@ fn compile(advice: &str, sources: Sources) -> Result<PathBuf> {
     std::fs::write(scratch.join("src/lib.rs"), "")?;
     let manifest = format!(
         "[package]\nname = \"rocksdb-once\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[dependencies]\n\
-         rocksdb = {{ version = \"={bindings}\", default-features = false, features = [\"bindgen-runtime\"] }}\n\n[workspace]\n"
+         rocksdb = {{ version = \"={bindings}\", default-features = false, features = [\"bindgen-runtime\"] }}\n\n[workspace]\n\n\
+         [patch.crates-io]\nlibrocksdb-sys.path = \"sys\"\n"
     );
     std::fs::write(scratch.join("Cargo.toml"), &manifest)?;
-    if sources == Sources::Unity {
-        write_unity_copy(&scratch.join("sys"))?;
-        std::fs::write(scratch.join("Cargo.toml"), manifest + "\n[patch.crates-io]\nlibrocksdb-sys.path = \"sys\"\n")?;
-    }
+    write_unity_copy(&scratch.join("sys"))?;
     let mut command = cargo();
     command.args(["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]).arg(scratch.join("Cargo.toml"));
     command.arg("--target-dir").arg(scratch.join("target"));
     command.env_remove("ROCKSDB_LIB_DIR").env_remove("CARGO_TARGET_DIR").env_remove("CARGO_ENCODED_RUSTFLAGS");
-    command.env("RUSTFLAGS", format!("{} {CPU_FEATURES}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
+    command.args(target.map(|triple| format!("--target={triple}"))).envs(crate::cross::VARIABLES);
+    let features = if target.is_none() && cfg!(target_arch = "x86_64") { X86_FEATURES } else { "" };
+    command.env("RUSTFLAGS", format!("{} {features}", std::env::var("RUSTFLAGS").unwrap_or_default()).trim());
     // Suppress warnings in RocksDB's source, which Cargo prints for a patched crate.
     command.env("CXXFLAGS", format!("-w {}", std::env::var("CXXFLAGS").unwrap_or_default()).trim());
-    step("building RocksDB, once", takes, &mut command)?;
-    let library = find(&scratch.join("target/release/build"))
+    step("building RocksDB, once", "about 13 min on 2 cores", &mut command)?;
+    let library = find(&scratch.join("target"))
         .context("the RocksDB build left no librocksdb.a; remove the cache directory and try again")?;
     std::fs::create_dir_all(&directory)?;
     let temporary = directory.join("librocksdb.a.new");
@@ -188,9 +177,13 @@ fn unity_units(files: &str) -> Vec<String> {
     includes.chunks(FILES_PER_UNIT).map(<[String]>::concat).collect()
 }
 
-fn find(builds: &Path) -> Option<PathBuf> {
-    let entries = std::fs::read_dir(builds).ok()?.flatten();
-    entries.map(|entry| entry.path().join("out/librocksdb.a")).find(|path| path.exists())
+/// The layout of Cargo's build directory changes between its versions.
+fn find(directory: &Path) -> Option<PathBuf> {
+    std::fs::read_dir(directory)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .find_map(|path| if path.ends_with("out/librocksdb.a") { Some(path) } else { find(&path) })
 }
 
 #[cfg(test)]
@@ -203,5 +196,14 @@ mod tests {
         let units = unity_units(&format!("util/build_version.cc\n{}\n", files.join("\n")));
         assert_eq!(units.iter().map(|unit| unit.lines().count()).collect::<Vec<_>>(), [FILES_PER_UNIT, 1]);
         assert_eq!(units.concat().replace("#include \"", "").replace("\"\n", " ").trim(), files.join(" "));
+    }
+
+    #[test]
+    fn the_library_is_found_at_any_depth() {
+        let dir = tempfile::tempdir().unwrap();
+        let library = dir.path().join("release/build/librocksdb-sys/1a2b/out/librocksdb.a");
+        std::fs::create_dir_all(library.parent().unwrap()).unwrap();
+        std::fs::write(&library, "").unwrap();
+        assert_eq!(find(dir.path()), Some(library));
     }
 }

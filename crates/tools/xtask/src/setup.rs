@@ -38,7 +38,12 @@ impl Setup {
 /// Prepares the build of a package or a benchmark, which links the RocksDB that users get.
 pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     packages(purpose)?;
-    Ok(Setup { rocksdb: rocksdb::for_distribution()?, jemalloc: None })
+    Ok(Setup { rocksdb: rocksdb::for_distribution(None)?, jemalloc: None })
+}
+
+/// The same for a package of another architecture.
+pub(crate) fn prepare_cross(triple: &str) -> Result<Setup> {
+    Ok(Setup { rocksdb: rocksdb::for_distribution(Some(triple))?, jemalloc: None })
 }
 
 /// Prepares a build that runs only on this host, such as that of the demo or the tests.
@@ -88,6 +93,12 @@ fn has_libclang() -> bool {
     all.into_iter().any(holds) && (std::env::var_os("LIBCLANG_PATH").is_some() || has_headers())
 }
 
+/// The sandbox's program is always static.
+fn has_static_libc() -> bool {
+    let found = Command::new("cc").arg("-print-file-name=libc.a").output();
+    found.is_ok_and(|output| output.stdout.starts_with(b"/"))
+}
+
 fn has_cni() -> bool {
     ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"].iter().any(|folder| Path::new(folder).join("bridge").exists())
 }
@@ -102,9 +113,10 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 36] = [
+    let table: [(Purpose, bool, &[&str]); 38] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
+        (Purpose::Build, has_static_libc(), &["libc6-dev"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
         (Purpose::Run, jemalloc::installed().is_some(), &["libjemalloc-dev"]),
         (Purpose::Run, exists("runc"), &["runc"]),
@@ -143,6 +155,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
         (Purpose::Test, exists("rsync") && exists("setfacl") && exists("setfattr"), &["rsync", "acl", "attr"]),
         (Purpose::Test, exists("xz"), &["xz-utils"]),
+        (Purpose::Test, exists("rpmbuild") && exists("mmdebstrap"), &["rpm", "mmdebstrap"]),
         (Purpose::Test, exists("pebble"), &["pebble"]),
         (Purpose::Test, exists("buildah") && exists("skopeo") && exists("openssl"), &["buildah", "skopeo", "openssl"]),
         (Purpose::Test, exists("docker-registry") && exists("iptables"), &["docker-registry", "iptables"]),

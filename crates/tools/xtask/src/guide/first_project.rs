@@ -122,7 +122,7 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let guide = std::fs::read_to_string(root().join("docs/guides/deploy.md"))?.replace(PUBLIC_CA, &local_ca);
     let (one_host, three_hosts) = guide.split_once("## Three hosts").context("the guide has other sections")?;
     let (installation, project) = one_host.split_once("## Deploy").context("the guide has other sections")?;
-    let [deb, _] = package::build(&binary(), dir)?;
+    let deb = package::build_deb(&binary(), dir)?;
     switch.run(START_CA)?;
     for (name, address) in HOSTS {
         let host = hosts.push_mut(Host::boot(dir, name)?);

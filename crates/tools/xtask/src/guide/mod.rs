@@ -117,7 +117,7 @@ fn follow(guide: &str, hosts: &[Host]) -> Result<String> {
 
 fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let guide = std::fs::read_to_string(root().join("docs/operations/deploying.md"))?;
-    let [deb, _] = package::build(&binary(), dir)?;
+    let deb = package::build_deb(&binary(), dir)?;
     switch.run("ip link add link0 type bridge; ip link set link0 up")?;
     let site = Site { guide: &guide, deb, switch };
     for (name, address) in HOSTS {

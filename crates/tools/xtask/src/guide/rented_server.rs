@@ -38,7 +38,7 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, internet: &Host) -> Result<()> {
         .split_once(SECTION)
         .and_then(|(_, rest)| rest.split("\n## ").next())
         .context("the guide has other sections")?;
-    let [deb, _] = package::build(&binary(), dir)?;
+    let deb = package::build_deb(&binary(), dir)?;
     internet.run("ip link add link0 type bridge; ip link set link0 up")?;
     let provider = boot_router(dir, internet, "provider", ["203.0.113.10", "172.31.0"], PROVIDER)?;
     let home = boot_router(dir, internet, "home", ["203.0.113.20", "192.168.1"], HOME)?;

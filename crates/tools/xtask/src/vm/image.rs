@@ -80,7 +80,7 @@ pub(super) fn pack(dir: &Path, size: &str) -> Result<()> {
 
 /// Writes the disk of a worker into `dir`, which has the file `busybox.tar`.
 pub(super) fn build(dir: &Path) -> Result<()> {
-    let [package, _] = crate::package::build(&binary(), &dir.join("package"))?;
+    let package = crate::package::build_deb(&binary(), &dir.join("package"))?;
     unpack(dir, &base("minbase", PACKAGES, "true")?, &[binary()], STATIC_NETWORK)?;
     let script = r#"
         cp "$1" root/tmp/balsa.deb && chroot root dpkg -i /tmp/balsa.deb && cp busybox.tar root/root

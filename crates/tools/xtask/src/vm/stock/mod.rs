@@ -83,7 +83,7 @@ fn block(page: &str, text: &str) -> Result<String> {
 
 fn build_disk(dir: &Path, needs_older: bool) -> Result<()> {
     let base = image::base("important", PACKAGES, include_str!("archive.sh"))?;
-    let [current, _] = package::build(&binary(), &dir.join("package"))?;
+    let current = package::build_deb(&binary(), &dir.join("package"))?;
     let (mut packages, mut programs) = (vec![(current, "root/shop")], vec![binary()]);
     if needs_older {
         let older = older_versions::previous(&setup::prepare_local(setup::Purpose::Build)?)?;
