@@ -1,6 +1,7 @@
 //! Runs docs/operations/deploying.md block by block, from the .deb, on hosts whose firewalls allow only the guide's port table.
 //! The runbooks then run on the same cluster.
 
+mod container;
 mod first_project;
 mod hosts;
 mod rented_server;
