@@ -2,10 +2,10 @@
 
 use crate::setup::{self, Purpose};
 use crate::{binary, build_binaries, build_test_binaries, root, target_dir};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use serde_json::Value;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use testkit::dev::{Dev, http, wait};
@@ -53,10 +53,13 @@ pub(crate) fn run(is_release: bool) -> Result<()> {
         bail!("balsa dev up failed; `balsa dev down` removes what is left");
     }
     let has_containers = dev.topology()?["runtime"] == "containerd";
-    let n_failed = if has_containers {
-        application(&dev)?.iter().map(|load| load.failures.len()).sum()
-    } else {
-        processes(&dev).map(|()| 0)?
+    let files = if has_containers { setup::application_files() } else { Err(anyhow!("it needs root and containerd")) };
+    let n_failed = match files {
+        Ok(files) => application(&dev, &files)?.iter().map(|load| load.failures.len()).sum(),
+        Err(why) => {
+            say(&format!("The full demo cannot run here: {why:#}"));
+            plain_pods(&dev, has_containers).map(|()| 0)?
+        }
     };
     say("The cluster is left running");
     println!("  export KUBECONFIG={}", root().join(DIR).join("kubeconfig").display());
@@ -69,9 +72,12 @@ pub(crate) fn run(is_release: bool) -> Result<()> {
     Ok(())
 }
 
-/// Without containers there are no Services, so only scheduling and failover are shown.
-fn processes(dev: &Dev) -> Result<()> {
-    say("Running three pods as plain processes; the full demo needs root and containerd");
+/// Shows only scheduling and failover.
+fn plain_pods(dev: &Dev, has_containers: bool) -> Result<()> {
+    say("Running three pods");
+    if has_containers {
+        print!("{}", dev.run(&["dev", "image", "registry.local/busybox:1", "/bin/busybox"])?);
+    }
     print!("{}", dev.run(&["apply", "-f", "cluster-configs/examples/web.yaml"])?);
     dev.wait_for_pods("app=web", 3, |_| true)?;
     let killed = kill_leader(dev)?;
@@ -111,9 +117,19 @@ fn load(addresses: &[SocketAddr], stop: &AtomicBool) -> Requests {
     requests
 }
 
+/// Runs `balsa dev image` in a mount namespace in which `files` complete /usr.
+fn make_image(dev: &Dev, files: &Path, arguments: &[&str]) -> Result<String> {
+    const WITH_FILES: &str = r#"mount -t overlay files -o "lowerdir=$0:/usr" /usr && exec "$@""#;
+    let plain = dev.command(&[&["dev", "image"], arguments].concat());
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--mount", "sh", "-c", WITH_FILES]).arg(files).arg(plain.get_program()).args(plain.get_args());
+    command.envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    testkit::dev::output(command.current_dir(root()), "")
+}
+
 /// Deploys the first version, and returns the addresses of the Ingress.
-fn deploy(dev: &Dev, manifest: &str) -> Result<Vec<SocketAddr>> {
-    say("Making images from this machine's nginx, Redis and BusyBox");
+fn deploy(dev: &Dev, files: &Path, manifest: &str) -> Result<Vec<SocketAddr>> {
+    say("Making images of nginx, Redis and BusyBox");
     let lua = [
         "/usr/lib/nginx/modules/ndk_http_module.so",
         "/usr/lib/nginx/modules/ngx_http_lua_module.so",
@@ -128,7 +144,7 @@ fn deploy(dev: &Dev, manifest: &str) -> Result<Vec<SocketAddr>> {
         &["registry.local/redis:1", "/usr/bin/redis-server"],
         &["registry.local/busybox:1", "/bin/busybox"],
     ] {
-        print!("{}", dev.run(&[&["dev", "image"], image].concat())?);
+        print!("{}", make_image(dev, files, image)?);
     }
     say(&format!("Deploying {MANIFEST}"));
     print!("{}", dev.apply(manifest)?);
@@ -152,9 +168,9 @@ fn has_version(version: &str) -> impl Fn(&Value) -> bool {
 }
 
 /// Returns the requests during the rollout, through the Ingress and by Service name, and those during the crash.
-fn application(dev: &Dev) -> Result<[Requests; 3]> {
+fn application(dev: &Dev, files: &Path) -> Result<[Requests; 3]> {
     let manifest = std::fs::read_to_string(root().join(MANIFEST))?;
-    let addresses = deploy(dev, &manifest)?;
+    let addresses = deploy(dev, files, &manifest)?;
     dev.apply(CLIENT)?;
     dev.wait_for_pods("app=client", 1, |_| true)?;
     say("Reaching the application");
@@ -238,7 +254,11 @@ mod tests {
         if !testkit::wanted(NAME) {
             return;
         }
-        let run = |dev: &Dev| (dev.topology()?["runtime"] == "containerd").then(|| application(dev)).transpose();
+        let run = |dev: &Dev| {
+            (dev.topology()?["runtime"] == "containerd")
+                .then(|| application(dev, &setup::application_files()?))
+                .transpose()
+        };
         let Some(all) = Dev::temporary(&binary(), "demo", run).unwrap() else {
             return testkit::skip(NAME, "needs root and containerd");
         };

@@ -1,7 +1,7 @@
 //! Installs what is needed besides the Rust toolchain: packages of the distribution, and programs from conda-forge.
 
 use crate::{jemalloc, rocksdb, step};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -59,8 +59,8 @@ pub(crate) fn prepare_programs(tools: &[(&str, &str)]) -> Result<()> {
     if names.is_empty() {
         return Ok(());
     }
-    if !is_root() {
-        bail!("packages are missing; install them as root: apt-get install {}", names.join(" "));
+    if !can_install() {
+        bail!("packages are missing; as root, {}", host_os::packages::advice(&names));
     }
     step("package lists", "seconds", Command::new("apt-get").args(["update", "-qq"]))?;
     step("packages", "a minute", &mut installing(&names))
@@ -93,6 +93,40 @@ fn has_libclang() -> bool {
     all.into_iter().any(holds) && (std::env::var_os("LIBCLANG_PATH").is_some() || has_headers())
 }
 
+/// The packages that the images of the demo's application are made from.
+const APPLICATION: [&str; 4] = ["nginx", "libnginx-mod-http-lua", "lua-nginx-redis", "redis-server"];
+
+fn has_application() -> bool {
+    ["/usr/sbin/nginx", "/usr/share/lua/5.1/nginx/redis.lua", "/usr/bin/redis-server"]
+        .iter()
+        .all(|path| Path::new(path).exists())
+}
+
+/// A directory whose files complete the host's /usr with the demo's application. It is empty if that is installed.
+pub(crate) fn application_files() -> Result<PathBuf> {
+    const UNPACK: &str = r#"
+        mkdir -p "$0/usr"; cd "$0"
+        [ $# != 0 ] || exit 0
+        apt-get update -qq
+        apt-get install -qq --print-uris --no-install-recommends "$@" >uris
+        awk '{sub(/_.*/, "", $2); print $2}' uris | xargs -r apt-get download -qq -o APT::Sandbox::User=root
+        for package in *.deb; do dpkg -x "$package" .; rm "$package"; done
+        [ ! -d lib ] || cp -a lib usr
+    "#;
+    let directory = cache()?.join("demo-files");
+    if directory.exists() {
+        std::fs::remove_dir_all(&directory)?;
+    }
+    let missing = if has_application() { &[][..] } else { &APPLICATION };
+    ensure!(missing.is_empty() || can_install(), "its images are made from Debian's packages {}", missing.join(", "));
+    step(
+        "unpacking nginx and Redis",
+        "seconds",
+        Command::new("sh").args(["-ec", UNPACK]).arg(&directory).args(missing),
+    )?;
+    Ok(directory.join("usr"))
+}
+
 /// The sandbox's program is always static.
 fn has_static_libc() -> bool {
     let found = Command::new("cc").arg("-print-file-name=libc.a").output();
@@ -113,7 +147,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 38] = [
+    let table: [(Purpose, bool, &[&str]); 37] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Build, has_static_libc(), &["libc6-dev"]),
@@ -121,19 +155,14 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Run, jemalloc::installed().is_some(), &["libjemalloc-dev"]),
         (Purpose::Run, exists("runc"), &["runc"]),
         (Purpose::Run, exists("crun"), &["crun"]),
-        (Purpose::Run, has_cni(), &["containernetworking-plugins"]),
+        (Purpose::Test, has_cni(), &["containernetworking-plugins"]),
         (Purpose::Run, exists("nft"), &["nftables"]),
         (Purpose::Run, exists("ip"), &["iproute2"]),
         (Purpose::Test, exists("sysctl"), &["procps"]),
         // The demo's and the tests' image is made of it.
         (Purpose::Run, busybox(), &["busybox-static"]),
-        // The demo's application.
-        (
-            Purpose::Run,
-            has("/usr/sbin/nginx") && has("/usr/share/lua/5.1/nginx/redis.lua"),
-            &["nginx", "libnginx-mod-http-lua", "lua-nginx-redis"],
-        ),
-        (Purpose::Run, has("/usr/bin/redis-server"), &["redis-server"]),
+        // The chaos scenarios name these files by their installed paths. The demo only unpacks them.
+        (Purpose::Test, has_application(), &APPLICATION),
         (
             Purpose::Vm,
             exists("qemu-system-x86_64") && exists("mmdebstrap") && exists("mke2fs"),
@@ -295,12 +324,23 @@ fn packages(purpose: Purpose) -> Result<()> {
     }
     let names: Vec<&str> = missing.iter().map(|(_, name)| *name).collect();
     let list = names.join(" ");
-    if !is_root() || !exists("apt-get") {
-        let remedy = format!("these packages are missing: {list}. Install them, as root: apt-get install {list}");
-        if missing.iter().any(|(first, _)| *first == Purpose::Build) {
-            bail!("{remedy}");
+    if !can_install() {
+        let advice = |purposes: &[Purpose]| {
+            let names =
+                Vec::from_iter(missing.iter().filter(|(first, _)| purposes.contains(first)).map(|(_, name)| *name));
+            (!names.is_empty()).then(|| host_os::packages::advice(&names))
+        };
+        if let Some(advice) = advice(&[Purpose::Build]) {
+            bail!("the build lacks packages; as root, {advice}");
         }
-        eprintln!("{remedy}\nGoing on without them: no real containers, and tests that need them are skipped.");
+        if let Some(advice) = advice(&[Purpose::Run]) {
+            eprintln!("Real containers need more packages; as root, {advice}.");
+        }
+        if missing.iter().any(|(first, _)| *first > Purpose::Run) {
+            eprintln!(
+                "The tests that lack a program are skipped. As root on Debian, this command installs them: {list}."
+            );
+        }
         return Ok(());
     }
     eprintln!("installing from the distribution: {list}");
@@ -308,20 +348,34 @@ fn packages(purpose: Purpose) -> Result<()> {
     step("packages", "a minute", &mut installing(&names))
 }
 
-/// Runs a command while no package starts its services: deb-systemd-invoke and invoke-rc.d ask this file. It is a shell's, which
-/// removes it also after Ctrl-C; one that is somebody else's stays.
+/// Runs a command that installs packages, and keeps their services from starting, now and at the next boot. `$0` is the root.
+///
+/// deb-systemd-invoke and invoke-rc.d ask `policy-rc.d` before they start a service. An administrator's own file stays. No
+/// such hook prevents enabling, so the links that enable units and init scripts are removed afterwards. The shell does that
+/// also after Ctrl-C.
 const QUIETLY: &str = r#"
-    file=/usr/sbin/policy-rc.d ours='exit 101 # balsa'
-    if [ -e $file ] && ! grep -qx "$ours" $file; then exec "$@"; fi
-    trap 'rm -f $file' EXIT
+    file=$0/usr/sbin/policy-rc.d ours='exit 101 # balsa'
+    links() { find "$0"/etc/systemd/system "$0"/etc/systemd/user "$0"/etc/rc?.d -type l 2>/dev/null; }
+    before=$(links)
+    restore() {
+        if grep -qsx "$ours" "$file"; then rm "$file"; fi
+        links | grep -vxF -e "$before" | while read -r link; do
+            case $link in
+                # A K link marks an init script as disabled, so that an upgrade of its package does not enable it.
+                */rc?.d/S*) mv "$link" "${link%/*}/K${link##*/S}" ;;
+                */systemd/*) rm "$link" ;;
+            esac
+        done
+    }
+    trap restore EXIT
     trap 'exit 130' INT TERM HUP
-    printf '#!/bin/sh\n%s\n' "$ours" > $file && chmod 755 $file && "$@"
+    [ -e "$file" ] || { printf '#!/bin/sh\n%s\n' "$ours" >"$file" && chmod 755 "$file"; } && "$@"
 "#;
 
 /// An installation that asks nothing, and waits for another one to end: a new machine may be updating itself.
 fn installing(packages: &[&str]) -> Command {
     let mut install = Command::new("sh");
-    install.args(["-c", QUIETLY, "sh", "apt-get", "install", "-y", "-qq", "--no-install-recommends"]);
+    install.args(["-c", QUIETLY, "/", "apt-get", "install", "-y", "-qq", "--no-install-recommends"]);
     install.args(["-o", "DPkg::Lock::Timeout=300"]).args(packages).env("DEBIAN_FRONTEND", "noninteractive");
     install
 }
@@ -330,4 +384,26 @@ pub(crate) fn cache() -> Result<PathBuf> {
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
     let base = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
     Ok(base.context("neither XDG_CACHE_HOME nor HOME is set")?.join("balsa"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use testkit::dev::output;
+
+    #[test]
+    fn an_installation_enables_no_service_even_if_it_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let shell = |script: &str| output(Command::new("sh").args(["-ec", script]).current_dir(&dir), "").unwrap();
+        shell("mkdir -p usr/sbin etc/rc2.d etc/systemd/system/a.wants; ln -s x etc/systemd/system/a.wants/ssh.service");
+        let install = "test -x usr/sbin/policy-rc.d && ln -s x etc/systemd/system/a.wants/nginx.service && \
+                       ln -s x etc/systemd/system/redis.service && ln -s x etc/rc2.d/S01nginx; exit 3";
+        let mut command = Command::new("sh");
+        command.args(["-c", QUIETLY]).arg(dir.path()).args(["sh", "-c", install]).current_dir(&dir);
+        assert_eq!(command.status().unwrap().code(), Some(3));
+        assert_eq!(
+            shell("find . ! -type d | sort"),
+            "./etc/rc2.d/K01nginx\n./etc/systemd/system/a.wants/ssh.service\n"
+        );
+    }
 }
