@@ -20,10 +20,10 @@ fn main() {
     // also of a worker, which never calls RocksDB. GNU ld does so anyway; the linker of Rust is told.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,keep-text-section-prefix");
     println!("cargo::rerun-if-changed=build.rs");
-    // A shared RocksDB is loaded from the directory that it was linked from.
+    // A shared RocksDB is loaded from the directory that it was linked from, or from the copy that xtask makes.
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rerun-if-env-changed=ROCKSDB_STATIC");
     if let (Ok(directory), None) = (std::env::var("ROCKSDB_LIB_DIR"), std::env::var_os("ROCKSDB_STATIC")) {
-        println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}");
+        println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}:$ORIGIN/../libraries");
     }
 }

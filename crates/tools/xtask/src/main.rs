@@ -213,6 +213,7 @@ pub(crate) fn build(setup: &setup::Setup) -> Result<()> {
 
 /// Builds only these binaries. `--workspace` keeps the features of dependencies the same in every build.
 pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()> {
+    setup.rocksdb.share(&target_dir())?;
     let mut command = cargo(setup);
     command.args(["build", "--release", "--workspace", "--locked"]);
     command.args(names.iter().flat_map(|name| ["--bin", name]));
@@ -221,6 +222,7 @@ pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()>
 
 /// Builds only these binaries of the test build, and their dependencies exactly as the tests need them.
 pub(crate) fn build_test_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()> {
+    setup.rocksdb.share(&target_dir())?;
     let mut command = cargo(setup);
     // Cargo enables the features that development dependencies ask for only if a test or an example is selected.
     command.args(["build", "--workspace", "--locked", "--examples"]);

@@ -23,6 +23,14 @@ pub(crate) enum Library {
 }
 
 impl Library {
+    /// Copies a shared library next to the binaries, which also search there. Other users cannot read root's cache.
+    pub(crate) fn share(&self, target_dir: &Path) -> Result<()> {
+        const COPY: &str = r#"mkdir -p "$1" && cp -Pu --remove-destination "$0"/*.so* "$1" && chmod -R go+rX "$1""#;
+        let Library::Conda(directory) = self else { return Ok(()) };
+        testkit::dev::output(Command::new("sh").args(["-c", COPY]).arg(directory).arg(target_dir.join("libraries")), "")
+            .map(drop)
+    }
+
     pub(crate) fn link(&self, cargo: &mut Command) {
         match self {
             Library::Compiled(directory) => cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1"),
