@@ -9,7 +9,12 @@ const HEAD_BYTES: u64 = 1 << 20;
 
 /// Accepts a path that is absent, an empty file, or a file whose first bytes `is_own` recognizes as `kind`.
 pub fn check(path: &Path, kind: &str, is_own: impl FnOnce(&[u8]) -> bool) -> Result<()> {
-    let context = || format!("--out: checking {}", path.display());
+    check_for("--out", path, kind, is_own)
+}
+
+/// The same for another flag.
+pub fn check_for(flag: &str, path: &Path, kind: &str, is_own: impl FnOnce(&[u8]) -> bool) -> Result<()> {
+    let context = || format!("{flag}: checking {}", path.display());
     let meta = match path.metadata() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         found => found.with_context(context)?,
@@ -24,7 +29,7 @@ pub fn check(path: &Path, kind: &str, is_own: impl FnOnce(&[u8]) -> bool) -> Res
         }
     }
     bail!(
-        "--out: {} exists and is not {kind}, so it was not replaced; remove it, or specify another file",
+        "{flag}: {} exists and is not {kind}, so it was not replaced; remove it, or specify another file",
         path.display()
     )
 }

@@ -4,7 +4,7 @@ use super::Args;
 use super::cluster_file::ClusterFile;
 use anyhow::{Context, Result, ensure};
 use authz::Role;
-use cli_support::{connection, kubeconfig};
+use cli_support::{connection, kubeconfig, out_file};
 use client::{Access, Identity};
 use member::config::{MasterConfig, WorkerConfig};
 use member::files::DataDir;
@@ -77,7 +77,14 @@ fn document(access: &Access, servers: &[(String, String)]) -> Result<String> {
     Ok(kubeconfig::document(servers, &servers[0].0, &access.ca, &Credential { certificate, key }))
 }
 
+/// The directory is often the user's own, and can have the kubeconfig of another system.
+pub(super) fn check_destination(args: &Args) -> Result<()> {
+    let kind = "a kubeconfig of only Balsa clusters";
+    out_file::check_for("--write-kubeconfig", &args.write_kubeconfig, kind, out_file::is_kubeconfig)
+}
+
 fn write_files(args: &Args) -> Result<()> {
+    check_destination(args)?;
     let access = access(args)?;
     let context = |(i, address): (usize, &String)| {
         (if i == 0 { "balsa".into() } else { format!("balsa-{}", i + 1) }, address.clone())

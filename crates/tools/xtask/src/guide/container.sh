@@ -64,6 +64,10 @@ END
     }
     if docker run --rm balsa 2>unprivileged; then false; fi
     grep -e --privileged unprivileged
+    echo 'clusters: [{name: other}]' >"$KUBECONFIG"
+    if docker run --rm --privileged -v "$PWD/output:/output" balsa 2>foreign; then false; fi
+    grep 'was not replaced' foreign
+    rm "$KUBECONFIG"
     start
     [ "$(stat -c %u:%a "$KUBECONFIG")" = 1000:600 ]
     if docker logs one 2>&1 | grep -E 'balsa\.(master|worker)\.'; then false; fi
@@ -89,7 +93,7 @@ END
 
 three() {
     export BALSA_OUTPUT=$PWD/output
-    compose() { "$COMPOSE" --progress quiet -f "$SOURCE/cluster-configs/compose.yaml" "$@"; }
+    compose() { "$COMPOSE" --progress quiet -f "$SOURCE/cluster-configs/containers/compose.yaml" "$@"; }
     address() { docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "balsa-$1-1"; }
     has_voters() { "$BALSA" status -o json | jq -e '[.members[] | select(.role != "learner" and .healthy)] | length == 3'; }
     write() { echo "{apiVersion: v1, kind: ConfigMap, metadata: {name: $1}}" | "$BALSA" apply -f -; }
