@@ -99,3 +99,20 @@ pub(super) fn newer_features_work_or_keep_the_pod_pending(cluster: &Cluster) {
         cluster.ok(&["delete", "pod", capability]);
     }
 }
+
+/// The init container counts its runs in an env file, and the container exits with 88 after the first.
+pub(super) fn a_rule_restarts_all_containers_with_new_variables(cluster: &Cluster) {
+    let variable = json!({"name": "RUN", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "env", "key": "N"}}});
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}});
+    let container = json!({"env": [variable], "restartPolicy": "Never", "restartPolicyRules": [rule]});
+    let mut counting = pod("echo run $RUN; [ $RUN = 2 ] || exit 88", &container);
+    let count = "echo >>/v/runs; echo \"N='$(wc -l </v/runs)'\" >/v/env";
+    let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+    let init = json!({"name": "count", "image": IMAGE, "command": ["sh", "-c", count], "volumeMounts": mounts});
+    let spec = json!({"spec": {"initContainers": [init], "volumes": [{"name": "v", "emptyDir": {}}]}});
+    objects::patch::merge_patch(&mut counting, &spec).unwrap();
+    cluster.put("Pod", "counting", counting);
+    eventually("the second run", || cluster.object_if("pod", "counting", |pod| pod["status"]["phase"] == "Succeeded"));
+    let log = |flags: &[&str]| cluster.kubectl(&[&["logs", "counting", "-c", "c"], flags].concat(), "");
+    assert_eq!([log(&["--previous"]), log(&[])], ["run 1\n", "run 2\n"]);
+}

@@ -5,6 +5,7 @@
 mod devices;
 mod features;
 mod kubelet_view;
+mod platforms;
 mod programs;
 mod resources;
 mod shutdown;
@@ -53,6 +54,7 @@ fn a_worker_shares_its_host_exclusive() {
         scope.spawn(|| features::a_pod_waits_for_a_node_with_its_handler(&cluster));
         scope.spawn(|| features::a_container_gets_its_stop_signal(&cluster));
         scope.spawn(|| features::newer_features_work_or_keep_the_pod_pending(&cluster));
+        scope.spawn(|| features::a_rule_restarts_all_containers_with_new_variables(&cluster));
         resources::a_pod_is_resized_without_a_restart(&cluster);
         resources::a_resize_that_does_not_fit_waits(&cluster);
         kubelet_view::pods_see_what_they_see_with_a_kubelet(&cluster);

@@ -180,6 +180,7 @@ fn the_dockerfile_means_what_it_does_to_docker(project: &Project) {
         project.deploy(&[WEB], "--host shop.test --build-arg START=page-", 0);
         assert_eq!(project.page(), Some(format!("page-{text}")));
     }
+    another_builder_can_have_the_name_docker(project);
     for (line, expected) in [
         (
             "SHELL [\"/busybox\", \"sh\", \"-o\", \"pipefail\", \"-c\"]\nRUN /busybox false | /busybox true\n",
@@ -191,6 +192,24 @@ fn the_dockerfile_means_what_it_does_to_docker(project: &Project) {
         project.add_to_dockerfile(line);
         let printed = project.deploy(&[WEB], "--timeout 3", 1);
         assert!(printed.contains(expected) && project.page().unwrap() == "page-six", "{printed}");
+    }
+}
+
+/// buildah stands in for podman, whose `build` has the same flags and the same cache.
+fn another_builder_can_have_the_name_docker(project: &Project) {
+    let bin = tempfile::tempdir().unwrap();
+    let script = format!(
+        r#"printf '#!/bin/sh\nexec buildah "$@"\n' >{bin}/docker; chmod +x {bin}/docker
+        PATH={bin}:$PATH "$0" deploy -n default --builder docker --dry-run --build-arg START=page-"#,
+        bin = bin.path().display()
+    );
+    for (text, is_changed) in [("ten", true), ("six", false)] {
+        std::fs::write(project.dir.join("page"), text).unwrap();
+        let mut command = std::process::Command::new("sh");
+        command.args(["-ec", &script]).arg(&project.program).current_dir(&project.dir);
+        let printed =
+            testkit::output(command.env("KUBECONFIG", &project.kubeconfig).envs(project.builder.clone()), "").unwrap();
+        assert_eq!(printed.contains("containers[0].image: "), is_changed, "{printed}");
     }
 }
 

@@ -56,6 +56,8 @@ pub(super) fn replicas_follow_cpu(cluster: &Cluster) {
     eventually("the usage", || {
         assert_contains(&cluster.kubectl(&["top", "pods"], ""), &first);
         assert_contains(&cluster.kubectl(&["top", "nodes"], ""), "worker-3");
+        let newer = cluster.kubectl(&["get", "pods.v1.metrics.k8s.io", &first, "-o", "jsonpath={.apiVersion}"], "");
+        assert_eq!(newer, "metrics.k8s.io/v1");
     });
     cluster.ok(&["exec", &first, "--", "rm", "/busy"]);
     reaches(cluster, "cpu", 1);
