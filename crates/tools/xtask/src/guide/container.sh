@@ -95,7 +95,7 @@ three() {
     export BALSA_OUTPUT=$PWD/output
     compose() { "$COMPOSE" --progress quiet -f "$SOURCE/cluster-configs/containers/compose.yaml" "$@"; }
     address() { docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "balsa-$1-1"; }
-    has_voters() { "$BALSA" status -o json | jq -e '[.members[] | select(.role != "learner" and .healthy)] | length == 3'; }
+    has_voters() { "$BALSA" status -o json | jq -e '[.members[] | select(.voter and .reachable and .caughtUp)] | length == 3'; }
     write() { echo "{apiVersion: v1, kind: ConfigMap, metadata: {name: $1}}" | "$BALSA" apply -f -; }
     all_serve() { for port in 8081 8082 8083; do eventually serves hello $port; done; }
     compose up -d --wait
