@@ -1,6 +1,8 @@
 //! Where a container's volume has the configuration and the data.
 
+use anyhow::{Context, Result, bail};
 use authz::Role;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy)]
@@ -26,9 +28,27 @@ impl Layout<'_> {
         [self.config_dir(), self.data_dir(), self.0.join("data-worker")]
     }
 
-    /// Exists while a setup is unfinished. No member has started with those directories.
+    /// Exists during a setup, and after one that was killed.
     pub(super) fn unfinished(self) -> PathBuf {
         self.0.join("setting-up")
+    }
+
+    /// Exists once the setup is complete, and so before any member starts. Data that has it is never removed.
+    pub(super) fn finished(self) -> PathBuf {
+        self.config_dir().join("set-up")
+    }
+
+    /// Keeps other containers from the volume for as long as the file is open.
+    pub(super) fn hold(self) -> Result<File> {
+        let open = || std::fs::create_dir_all(self.0).and_then(|()| File::create(self.0.join("run.lock")));
+        let file = open().with_context(|| format!("cannot write to {}", self.0.display()))?;
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => {
+                bail!("{} is in use by another container; stop that, or give this one its own volume", self.0.display())
+            }
+            Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("locking {}", self.0.display())),
+        }
     }
 
     /// The roles that are configured, in the order of their start.

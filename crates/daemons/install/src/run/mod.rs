@@ -72,6 +72,7 @@ fn existing_directory(text: &str) -> Result<PathBuf, String> {
 pub fn run(args: Box<Args>) -> Result<()> {
     let boot_id = container::prepare()?;
     publish::check_destination(&args)?;
+    let _held = args.layout().hold()?;
     // Threads that end only with the process read them.
     let args: &'static Args = Box::leak(args);
     let runtime = cli_support::multi_thread("run", 1)?;

@@ -2,6 +2,7 @@
 
 use super::Args;
 use super::cluster_file::ClusterFile;
+use super::layout::Layout;
 use crate::Config;
 use crate::host;
 use crate::setup::{self, API_PORT, HostArgs};
@@ -48,23 +49,40 @@ impl Addresses {
 pub(super) fn ensure(args: &Args) -> Result<Start> {
     let layout = args.layout();
     let addresses = Addresses::now(args)?;
-    let is_new = layout.unfinished().exists() || layout.roles().is_empty();
+    remove_unfinished(layout)?;
+    let is_new = layout.roles().is_empty();
     if is_new {
-        begin(args)?;
-        set_up(args, &addresses)?;
-        std::fs::remove_file(layout.unfinished())?;
-        std::fs::File::open(layout.0)?.sync_all()?;
+        begin(layout)?;
+        let result =
+            set_up(args, &addresses).and_then(|()| Ok(host_os::files::replace_durably(&layout.finished(), "")?));
+        remove_unfinished(layout)?;
+        result?;
+    } else if args.join.is_some() {
+        eprintln!("--join has no effect, because {} is already set up.", layout.0.display());
     }
     adapt(args, &addresses)?;
     Ok(if is_new { Start::First } else { Start::Later })
 }
 
-/// Removes what an interrupted setup has left, and rejects any other data.
-fn begin(args: &Args) -> Result<()> {
-    let layout = args.layout();
-    if layout.unfinished().exists() {
-        return Ok(layout.directories().iter().try_for_each(|dir| runtime::tree::remove_if_present(dir))?);
+/// Ends a setup, and removes what it has created unless it is complete.
+fn remove_unfinished(layout: Layout) -> Result<()> {
+    if !layout.unfinished().try_exists()? {
+        return Ok(());
     }
+    // A user can also have restored the data of a member into the volume since.
+    let starts = layout.directories().map(|dir| dir.join(member::startup::LAST_START));
+    let mut is_used = false;
+    for proof in starts.iter().chain([&layout.finished()]) {
+        is_used |= proof.try_exists()?;
+    }
+    if !is_used {
+        layout.directories().iter().try_for_each(|dir| runtime::tree::remove_if_present(dir))?;
+    }
+    Ok(std::fs::remove_file(layout.unfinished())?)
+}
+
+/// Rejects a volume that has data.
+fn begin(layout: Layout) -> Result<()> {
     for path in layout.directories().into_iter().chain([layout.0.join("identity.json")]) {
         ensure!(
             !path.try_exists()?,
@@ -73,7 +91,6 @@ fn begin(args: &Args) -> Result<()> {
             layout.config_dir().display()
         );
     }
-    std::fs::create_dir_all(layout.0)?;
     Ok(host_os::files::replace_durably(&layout.unfinished(), "")?)
 }
 
@@ -95,29 +112,32 @@ fn set_up(args: &Args, addresses: &Addresses) -> Result<()> {
     let Some(file) = args.cluster_file.as_deref().map(ClusterFile) else {
         return setup::init_silently(host(true), &args.profile);
     };
-    let mut contents = file.claim(&name)?;
-    if contents.founder == name {
-        return setup::init_silently(host(true), &args.profile);
-    }
-    if contents.servers.is_empty() {
-        eprintln!(
-            "Waiting for {} to create the cluster. If it never will, delete {}.",
-            contents.founder,
-            file.0.display()
-        );
-    }
+    let mut reported = String::new();
     loop {
+        let contents = file.claim(&name)?;
+        if contents.founder == name {
+            return setup::init_silently(host(true), &args.profile);
+        }
         // A container that has lost its data is still listed.
-        for server in contents.servers.iter().filter(|server| host_of(server) != addresses.master) {
+        let others = Vec::from_iter(contents.servers.iter().filter(|server| host_of(server) != addresses.master));
+        let awaited = if contents.founder.is_empty() { "another master of the cluster" } else { &contents.founder };
+        if others.is_empty() && reported != awaited {
+            eprintln!(
+                "Waiting for {awaited}. If that is permanently lost, delete {} to create a cluster.",
+                file.0.display()
+            );
+            reported = awaited.into();
+        }
+        for server in others {
             match setup::join_silently(host(true), server, &contents.token) {
                 Ok(()) => return Ok(()),
                 Err(error) => eprintln!("warning: {error:#}; retrying"),
             }
-            begin(args)?;
+            remove_unfinished(args.layout())?;
+            begin(args.layout())?;
             std::thread::sleep(RETRY);
         }
         std::thread::sleep(POLL);
-        contents = file.claim(&name)?;
     }
 }
 
@@ -206,15 +226,26 @@ mod tests {
     #[test]
     fn only_the_data_of_an_unfinished_setup_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let args = args(dir.path(), "");
-        let data = args.layout().data_dir();
-        begin(&args).unwrap();
-        std::fs::create_dir(&data).unwrap();
-        begin(&args).unwrap();
-        assert!(!data.exists());
-        std::fs::remove_file(args.layout().unfinished()).unwrap();
-        std::fs::create_dir(&data).unwrap();
-        assert!(begin(&args).unwrap_err().to_string().contains("has no configuration") && data.exists());
-        assert!(!args.layout().unfinished().exists());
+        let layout = Layout(dir.path());
+        let data = layout.data_dir();
+        for (proof, is_kept) in
+            [(None, false), (Some(data.join("last-start.json")), true), (Some(layout.finished()), true)]
+        {
+            runtime::tree::empty(dir.path()).unwrap();
+            begin(layout).unwrap();
+            [&data, &layout.config_dir()].into_iter().try_for_each(std::fs::create_dir).unwrap();
+            proof.iter().for_each(|file| std::fs::write(file, "").unwrap());
+            remove_unfinished(layout).unwrap();
+            assert_eq!((data.exists(), layout.unfinished().exists()), (is_kept, false), "{proof:?}");
+        }
+        remove_unfinished(layout).unwrap();
+        assert!(begin(layout).unwrap_err().to_string().contains("has no configuration") && data.exists());
+    }
+
+    #[test]
+    fn a_volume_serves_one_container() {
+        let dir = tempfile::tempdir().unwrap();
+        let _held = Layout(dir.path()).hold().unwrap();
+        assert!(Layout(dir.path()).hold().unwrap_err().to_string().contains("in use by another container"));
     }
 }
