@@ -19,6 +19,8 @@ const POLL: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(15);
 /// Join tokens expire after a day, and the master renews the administrator's certificate.
 const REFRESH_EVERY: Duration = Duration::from_secs(3_600);
+/// Without the cluster file, a new container would create a second cluster.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs until the process exits.
 pub(super) fn keep(args: &Args, boot_id: &str) {
@@ -26,6 +28,8 @@ pub(super) fn keep(args: &Args, boot_id: &str) {
     if has_master {
         until_done(|| write_files(args));
         until_done(|| check_ready(args, boot_id));
+        // Other masters can have joined meanwhile.
+        until_done(|| write_files(args));
     } else {
         until_done(|| check_joined(args));
     }
@@ -39,7 +43,10 @@ pub(super) fn keep(args: &Args, boot_id: &str) {
         args.write_kubeconfig.display()
     );
     loop {
-        std::thread::sleep(REFRESH_EVERY);
+        let written = Instant::now();
+        while written.elapsed() < REFRESH_EVERY && args.cluster_file.as_ref().is_none_or(|file| file.exists()) {
+            std::thread::sleep(WATCH_EVERY);
+        }
         until_done(|| write_files(args));
     }
 }
@@ -86,15 +93,19 @@ pub(super) fn check_destination(args: &Args) -> Result<()> {
 fn write_files(args: &Args) -> Result<()> {
     check_destination(args)?;
     let access = access(args)?;
+    // This comes first, because the containers of a cluster file share the kubeconfig too.
+    if let Some(path) = &args.cluster_file {
+        let status = connection::cluster_status(&access)?;
+        let servers = status.members.into_iter().map(|member| member.api_addr).collect();
+        ClusterFile(path).announce(status.cluster_id, servers, connection::tokens(&access)?.master)?;
+    }
     let context = |(i, address): (usize, &String)| {
         (if i == 0 { "balsa".into() } else { format!("balsa-{}", i + 1) }, address.clone())
     };
     let text = document(&access, &Vec::from_iter(args.published.iter().enumerate().map(context)))?;
     write_for_owner(&args.write_kubeconfig, &text)
         .with_context(|| format!("writing {}", args.write_kubeconfig.display()))?;
-    let Some(path) = &args.cluster_file else { return Ok(()) };
-    let servers = connection::cluster_status(&access)?.members.into_iter().map(|member| member.api_addr);
-    ClusterFile(path).announce(servers.collect(), connection::tokens(&access)?.master)
+    Ok(())
 }
 
 /// Only the owner of the directory can read the file. Several containers can write it at once.
@@ -111,7 +122,12 @@ fn write_for_owner(path: &Path, text: &str) -> Result<()> {
 /// The Node still has the status of the last start for some seconds.
 fn check_ready(args: &Args, boot_id: &str) -> Result<()> {
     let name = WorkerConfig::load(&args.layout().config(Role::Worker))?.name;
-    let nodes = connection::nodes(&access(args)?)?;
+    let access = access(args)?;
+    // Until then, the loss of another master would stop the cluster.
+    let cluster = connection::cluster_status(&access)?;
+    let is_voter = cluster.members.iter().any(|member| member.id == cluster.answered_by_id && member.voter);
+    ensure!(is_voter, "the master is not a voter yet");
+    let nodes = connection::nodes(&access)?;
     let status = nodes.get(&name).map(Node::of).unwrap_or_default().status();
     ensure!(status.node_info().boot_id() == boot_id, "the worker has not registered");
     ensure!(status.conditions().is_true("Ready"), "{}", status.conditions().find("Ready").message());
