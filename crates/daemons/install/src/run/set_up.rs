@@ -12,6 +12,7 @@ use member::config::{host_of, host_port};
 use pki::token::Token;
 use serde_json::{Value, json};
 use std::net::{IpAddr, ToSocketAddrs};
+use std::path::Path;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -31,9 +32,19 @@ struct Addresses {
     worker: IpAddr,
 }
 
+/// One in 280 of Docker's default host names has only digits, and so cannot be in a certificate.
+fn is_number(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 impl Addresses {
     fn now(args: &Args) -> Result<Addresses> {
         let master = args.address.clone().map_or_else(host::name, Ok)?;
+        if is_number(&master) {
+            let source = netd::source_for(([192, 0, 2, 1], API_PORT).into());
+            let own = host::choose(&host::interfaces()?, None, source)?;
+            return Ok(Addresses { master: own.to_string(), worker: own });
+        }
         let found = (master.as_str(), 0).to_socket_addrs();
         let found = found
             .with_context(|| format!("cannot resolve {master}; specify the container's address with --address"))?;
@@ -96,6 +107,7 @@ fn begin(layout: Layout) -> Result<()> {
 
 fn set_up(args: &Args, addresses: &Addresses) -> Result<()> {
     let name = args.name.clone().map_or_else(host::name, Ok)?;
+    let name = if is_number(&name) { format!("host-{name}") } else { name };
     let host = |is_master: bool| {
         let mut host = HostArgs::default();
         host.name = Some(name.clone());
@@ -180,9 +192,7 @@ fn adapt_master(fields: &mut Value, args: &Args, addresses: &Addresses) -> Moved
         }
     }
     fields["altNames"] = names.into();
-    if let Some(dir) = &args.manifests {
-        fields["manifests"] = json!(dir);
-    }
+    set_directory(fields, "manifests", args.manifests.as_deref());
     Moved { from, to: host_port(&addresses.master, port) }
 }
 
@@ -192,8 +202,17 @@ fn adapt_worker(fields: &mut Value, args: &Args, addresses: &Addresses, master: 
         masters.retain(|known| known != from && known != to);
         masters.insert(0, to.as_str().into());
     }
-    if let Some(dir) = &args.image_archives {
-        fields["imageArchives"] = json!(dir);
+    set_directory(fields, "imageArchives", args.image_archives.as_deref());
+}
+
+/// Without the flag, the directory of an earlier container stays only if this one has it too.
+fn set_directory(fields: &mut Value, key: &str, flag: Option<&Path>) {
+    if let Some(dir) = flag {
+        fields[key] = json!(dir);
+    } else if fields[key].as_str().is_some_and(|dir| !Path::new(dir).exists())
+        && let Some(fields) = fields.as_object_mut()
+    {
+        fields.remove(key);
     }
 }
 
@@ -201,7 +220,6 @@ fn adapt_worker(fields: &mut Value, args: &Args, addresses: &Addresses, master: 
 mod tests {
     use super::*;
     use clap::{Args as _, FromArgMatches};
-    use std::path::Path;
 
     fn args(dir: &Path, flags: &str) -> Args {
         let words = ["run", "--data-dir", dir.to_str().unwrap()].into_iter().chain(flags.split_whitespace());
@@ -213,7 +231,7 @@ mod tests {
         let args = args(Path::new("/d"), "--alt-name a.example --published b.example:1 --manifests /");
         let addresses = Addresses { master: "new".into(), worker: [10, 0, 0, 2].into() };
         let mut master = json!({"address": "old", "altNames": ["a.example", "own.example"]});
-        let mut worker = json!({"address": "10.0.0.1", "masters": ["old:6443", "other:6443"], "maxPods": 9});
+        let mut worker = json!({"address": "10.0.0.1", "masters": ["old:6443", "other:6443"], "maxPods": 9, "imageArchives": "/none"});
         let moved = adapt_master(&mut master, &args, &addresses);
         adapt_worker(&mut worker, &args, &addresses, Some(&moved));
         assert_eq!(

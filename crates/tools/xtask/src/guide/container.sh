@@ -68,7 +68,7 @@ END
     if docker run --rm --privileged -v "$PWD/output:/output" balsa 2>foreign; then false; fi
     grep 'was not replaced' foreign
     rm "$KUBECONFIG"
-    start
+    start --hostname 123456789012
     [ "$(stat -c %u:%a "$KUBECONFIG")" = 1000:600 ]
     if docker logs one 2>&1 | grep -E 'balsa\.(master|worker)\.'; then false; fi
     prints 2097152Ki kubectl --tls-server-name api.test get nodes -o 'jsonpath={..capacity.memory}'
