@@ -407,7 +407,11 @@ impl Node {
             member: member.clone(),
             voter: voters.contains(id),
             lag: matched(id),
-            standing: self.0.progress.lock().of(*id),
+            standing: self.0.progress.lock().of(*id).map(|standing| {
+                // The last round of greetings can be from before the election.
+                let is_leading = *id == self.0.id && self.0.leadership.borrow().active.is_some();
+                if is_leading { Standing { is_caught_up: Some(true), ..standing } } else { standing }
+            }),
         });
         Status {
             leader: metrics.current_leader.filter(|_| self.0.leadership.borrow().leader.is_some()),

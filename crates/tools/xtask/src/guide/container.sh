@@ -36,7 +36,7 @@ COPY busybox index.html /
 EXPOSE 8080
 CMD ["/busybox", "httpd", "-f", "-p", "8080", "-h", "/"]
 END
-deploy() { (cd site && DOCKER_BUILDKIT=0 "$BALSA" deploy --builder docker --host site.test "$@"); }
+deploy() { (cd site && DOCKER_BUILDKIT=0 "$BALSA" deploy --builder docker --host site.test); }
 
 one() {
     cat >manifests/writer.yaml <<'END'
@@ -86,7 +86,7 @@ END
     # A new container has another host name.
     docker rm -f one
     start --init
-    docker exec one balsa status
+    docker exec one balsa status -o json | jq -e '.margin == 0'
     eventually prints stopped kubectl exec writer -- cat /data/log
     eventually serves hello 8080
 }
@@ -128,4 +128,7 @@ three() {
     "$BALSA" get configmap after-kill
 }
 
-"$1"
+case $1 in
+    one) one ;;
+    three) three ;;
+esac
