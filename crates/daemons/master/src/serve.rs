@@ -175,6 +175,10 @@ async fn serve(
     started_services: &mut Option<Arc<front::Services>>,
 ) -> Result<()> {
     let start = Start::of(&config, &dir).await?;
+    // Once Raft's tasks run, a failed start can panic while their runtimes shut down, and lose this error.
+    for port in [config.peer_port, config.api_port] {
+        bind(&config, port).await?;
+    }
     let mut consensus = Consensus::begin(&config, &dir, &start, &threads.raft).await?;
     // Not before this master's own storage has been read: they may hold the last copy.
     for folder in &start.given_up {
