@@ -633,7 +633,12 @@ fn first_attempt(pod: &Value, name: &str) -> Option<u32> {
         (Some(old), _) if restart_policy::has_rule_for_lost(Pod::of(pod), ContainerStatus::of(old)) => {
             Some(ContainerStatus::of(old).restart_count().unwrap_or(0) as u32 + 1)
         }
-        (Some(_), RestartPolicy::Never) => None,
+        // A new sandbox needs what the init containers prepare.
+        (Some(_), RestartPolicy::Never)
+            if !(is_init && has_succeeded(pod, name) && restart_policy::survives_loss(Pod::of(pod))) =>
+        {
+            None
+        }
         (Some(_), RestartPolicy::OnFailure) if !is_init && has_succeeded(pod, name) => None,
         (ran, _) => Some(ran.and_then(|old| old.at("restartCount").as_u64()).map_or(0, |n| n as u32 + 1)),
     }

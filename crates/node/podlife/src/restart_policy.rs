@@ -24,23 +24,36 @@ fn find<'a>(pod: Pod<'a>, name: &str) -> Container<'a> {
 
 /// The container's own policy, or else its pod's.
 pub(crate) fn of<'a>(pod: Pod<'a>, name: &str) -> RestartPolicy<'a> {
-    let own = find(pod, name).restart_policy();
+    effective(pod, find(pod, name))
+}
+
+fn effective<'a>(pod: Pod<'a>, container: Container<'a>) -> RestartPolicy<'a> {
+    let own = container.restart_policy();
     if own.as_str().is_empty() { pod.spec().restart_policy() } else { own }
 }
 
 /// Whether a container that is no sidecar runs again after an exit. `has_failed` can be true with the code 0.
 pub(crate) fn applies(pod: Pod, name: &str, is_init: bool, code: i64, has_failed: bool) -> bool {
+    decide(pod, find(pod, name), is_init, code, has_failed)
+}
+
+fn decide(pod: Pod, container: Container, is_init: bool, code: i64, has_failed: bool) -> bool {
     let is_complete_init = is_init && !has_failed;
-    match restart_rules::action_for(find(pod, name), code) {
+    match restart_rules::action_for(container, code) {
         Some(Action::RestartAll) => true,
         _ if is_complete_init => false,
         Some(Action::Restart) => true,
-        None => match of(pod, name) {
+        None => match effective(pod, container) {
             RestartPolicy::Never => false,
             RestartPolicy::OnFailure => has_failed,
             _ => true,
         },
     }
+}
+
+/// Whether any app container runs again after it was lost with its sandbox.
+pub(crate) fn survives_loss(pod: Pod) -> bool {
+    pod.spec().containers().iter().any(|container| decide(pod, container, false, LOST, true))
 }
 
 /// Whether a rule makes a container run again that has this status, and that the runtime no longer has.

@@ -65,6 +65,16 @@ fn a_container_that_is_lost_with_its_host_counts_as_killed() {
     }
 }
 
+#[test]
+fn an_init_container_that_is_not_retried_still_prepares_a_new_sandbox() {
+    let mut spec = with_inits("Always");
+    spec["initContainers"] = json!([container("a", "Never", None)]);
+    let mut life = Life::new(spec);
+    life.settle().exit("a", 0).settle().worker_restarts().world = World::default();
+    assert!(last_line(life.settle()).starts_with("Pending a:running#1"), "{}", life.trace);
+    assert!(last_line(life.exit("a", 0).settle()).starts_with("Running a:Completed#1 c:ready#1"), "{}", life.trace);
+}
+
 /// The init container `a`, the sidecar `s`, and the containers `c` and `d`, of which `c` has just exited with 88.
 fn triggered() -> Life {
     let inits = [container("a", "Never", None), container("s", "Always", None)];
