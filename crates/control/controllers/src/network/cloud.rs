@@ -1,6 +1,7 @@
 //! Decides which LoadBalancer Services belong to an external cloud controller manager.
 
 use super::held_ports;
+use netplan::project::{GATEWAY_ANNOTATION, INGRESS_GATEWAY};
 use objects::kinds::node::{CAPABILITY_CLOUD, Summary};
 use objects::kinds::service;
 use objects::views::Service;
@@ -29,6 +30,12 @@ pub(super) fn changes_provider(event: &Event) -> bool {
 /// A Service that has an address from Balsa keeps it until the provider claims the Service. Otherwise, the first cloud node
 /// in a cluster would take every site down, even if its provider has no load balancers.
 pub(super) fn owns(service: Service, has_provider: bool) -> bool {
+    // It exists only because the administrator has asked for an address of the pool. Version 0.6 gave it no class.
+    if service.namespace() == objects::network::NAMESPACE
+        && service.annotation(GATEWAY_ANNOTATION) == Some(INGRESS_GATEWAY)
+    {
+        return false;
+    }
     if service.metadata().finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
         return true;
     }

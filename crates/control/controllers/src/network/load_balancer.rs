@@ -75,9 +75,15 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if service.annotation(ANNOUNCED_BY).is_some() {
         views::Service::edit(&mut service).metadata().annotations().members_mut().remove(ANNOUNCED_BY);
     }
-    if exposure::is_ours(views::Service::of(&old), cloud::has_provider(view)) {
+    let has_provider = cloud::has_provider(view);
+    if exposure::is_ours(views::Service::of(&old), has_provider) {
         let mut held = held_ports::Ports::new();
         let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, views::Service::of(&old), view));
+        let has_class = !views::Service::of(&old).spec().load_balancer_class().is_empty();
+        if has_provider && !has_class && pool.is_empty() && nodes.is_empty() {
+            // Without an address, the Service would become the provider's, and never get one again from Balsa.
+            return plan;
+        }
         let addresses = match pool.is_empty() {
             true => node_addresses(record, views::Service::of(&old), &nodes, view, &mut held),
             false => from_pool(views::Service::of(&old), &pool, view).map(|taken| Published {

@@ -476,6 +476,11 @@ fn a_service_keeps_its_address_until_the_cloud_provider_claims_it() {
         let before = cluster.balanced_at(&service);
         move_to_cloud(&mut cluster, &node);
         assert!(before.len() == 1 && cluster.balanced_at(&service) == before);
+        for label in [json!(""), Value::Null] {
+            let labels = json!({"node.kubernetes.io/exclude-from-external-load-balancers": label});
+            cluster.patch(&node, json!({"metadata": {"labels": labels}})).settle();
+        }
+        assert_eq!(cluster.balanced_at(&service), before, "no node was eligible for a moment");
         cluster.change(&service, |one| {
             one.set("metadata.finalizers", json!(["service.kubernetes.io/load-balancer-cleanup"]));
             one.set("status.loadBalancer.ingress", json!([{"ip": "203.0.113.9"}]));
