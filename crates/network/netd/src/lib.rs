@@ -295,13 +295,14 @@ impl Daemon {
         let is_ipv6 = self.host.dns.is_some_and(|dns| dns.is_ipv6());
         let subnet = self.host.pod_cidrs.iter().find(|subnet| subnet.addr().is_ipv6() == is_ipv6);
         let queries = filters::Connection::to_dns(subnet.map(|subnet| cni::gateway(*subnet)), is_ipv6);
-        let uplink = self.links.iter().find(|link| Some(link.network.addr()) == self.address);
-        match filters::Firewall::of(chains).await {
-            Ok(firewall) => {
-                self.blocked.dns = firewall.check(&queries);
-                self.blocked.forwarding =
-                    uplink.and_then(|link| firewall.check_forwarding(&link.name, link.network.addr().is_ipv6()));
-            }
+        let firewall = match filters::Firewall::of(chains).await {
+            Ok(firewall) => firewall,
+            Err(error) => return self.problems.push(error),
+        };
+        self.blocked.dns = firewall.check(&queries);
+        let Some(uplink) = self.links.iter().find(|link| Some(link.network.addr()) == self.address) else { return };
+        match firewall.check_forwarding(&uplink.name, uplink.network.addr().is_ipv6()).await {
+            Ok(blocked) => self.blocked.forwarding = blocked,
             Err(error) => self.problems.push(error),
         }
     }

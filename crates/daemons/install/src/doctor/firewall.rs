@@ -26,7 +26,8 @@ fn forwarding(firewall: &Firewall, worker: &WorkerConfig) -> anyhow::Result<Opti
     let uplink = interfaces.iter().find(|one| one.address.addr().to_string() == worker.address);
     // Without an address, this stands for an interface that no rule names.
     let uplink = uplink.map_or("uplink", |one| &one.name);
-    Ok(firewall.check_forwarding(uplink, worker.address.contains(':')))
+    let checking = firewall.check_forwarding(uplink, worker.address.contains(':'));
+    Ok(cli_support::multi_thread("doctor", 1)?.block_on(checking)?)
 }
 
 fn finding(result: anyhow::Result<Option<Blocked>>, if_open: &str) -> Finding {

@@ -110,17 +110,27 @@ impl Filter {
     }
 }
 
-/// The ways in which the packets of pods cross a host, each with its description.
-fn pod_packets(uplink: &str, is_ipv6: bool) -> [(&'static str, Packet<'_>); 3] {
-    let packet = |source, input, output| Packet {
-        connection: Connection { source, protocol: "tcp", port: 0, is_ipv6, is_translated: false },
+/// The ways in which the packets of pods cross a host, each with its description. `peers` has the interfaces through which
+/// the pods of other nodes are reached.
+fn pod_packets<'a>(uplink: &'a str, peers: &'a BTreeSet<String>, is_ipv6: bool) -> Vec<(&'static str, Packet<'a>)> {
+    let packet = |source, input, output, is_translated| Packet {
+        connection: Connection { source, protocol: "tcp", port: 0, is_ipv6, is_translated },
         route: Some(Route { input, output }),
     };
-    [
-        ("traffic between this host's pods", packet(Source::Pods(None), BRIDGE, BRIDGE)),
-        ("traffic from pods to other hosts", packet(Source::Pods(None), BRIDGE, uplink)),
-        ("traffic from other hosts to pods", packet(Source::Anywhere, uplink, BRIDGE)),
-    ]
+    let mut packets = vec![
+        ("traffic between this host's pods", packet(Source::Pods(None), BRIDGE, BRIDGE, false)),
+        ("traffic from pods to other hosts", packet(Source::Pods(None), BRIDGE, uplink, false)),
+        ("traffic to node ports", packet(Source::Anywhere, uplink, BRIDGE, true)),
+    ];
+    packets
+        .extend(peers.iter().map(|peer| ("traffic from other nodes", packet(Source::Anywhere, peer, BRIDGE, false))));
+    packets
+}
+
+/// The interfaces of the worker's routes to other nodes, in the output of `ip route`.
+fn peer_interfaces(routes: &str) -> BTreeSet<String> {
+    let devices = routes.lines().filter_map(|route| route.split(' ').skip_while(|word| *word != "dev").nth(1));
+    devices.filter(|device| ![BRIDGE, "lo"].contains(device)).map(String::from).collect()
 }
 
 /// The connections that a firewall drops, and the remedy in that firewall's own terms.
@@ -166,9 +176,17 @@ impl Firewall {
     }
 
     /// `None` unless a forward chain is known to drop all traffic of pods in some direction. `uplink` is the interface that
-    /// leads to the other nodes.
-    pub fn check_forwarding(&self, uplink: &str, is_ipv6: bool) -> Option<Blocked> {
-        let packets = pod_packets(uplink, is_ipv6);
+    /// has the node's address.
+    pub async fn check_forwarding(&self, uplink: &str, is_ipv6: bool) -> Result<Option<Blocked>, Error> {
+        if self.0.iter().all(|filter| filter.hook != Hook::Forward) {
+            return Ok(None);
+        }
+        let routes = run("ip", &["route", "show", "table", "all", "proto", netplan::host::ROUTE_PROTOCOL], "").await?;
+        Ok(self.blocked_forwarding(uplink, &peer_interfaces(&routes), is_ipv6))
+    }
+
+    fn blocked_forwarding(&self, uplink: &str, peers: &BTreeSet<String>, is_ipv6: bool) -> Option<Blocked> {
+        let packets = pod_packets(uplink, peers, is_ipv6);
         let all = self.0.iter().flat_map(|filter| packets.iter().map(move |(what, packet)| (filter, *what, packet)));
         let dropped = all.filter(|(filter, _, packet)| filter.drops(packet));
         advice::of_forwarding(&Vec::from_iter(dropped.map(|(filter, what, _)| (&filter.manager, what))))

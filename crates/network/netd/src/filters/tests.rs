@@ -145,18 +145,22 @@ fn an_ipv6_chain_does_not_drop_ipv4() {
 #[test]
 fn a_final_reject_in_a_forward_chain_is_found() {
     let check = |rules: &str| {
-        Firewall(vec![Filter::of_iptables(Hook::Forward, "ip", rules, "iptables")]).check_forwarding("eth0", false)
+        Firewall(vec![Filter::of_iptables(Hook::Forward, "ip", rules, "iptables")]).blocked_forwarding(
+            "eth0",
+            &["eth0".into()].into(),
+            false,
+        )
     };
     let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
     let blocked = check(&format!("-A FORWARD -o docker0 -j ACCEPT\n{reject}")).unwrap();
-    assert_eq!(blocked.connections.split(", ").count(), 3);
+    assert_eq!(blocked.connections.split(", ").count(), 4);
     assert!(
         blocked
             .remedy
             .contains("Run: iptables -I FORWARD -i balsa0 -j ACCEPT; iptables -I FORWARD -o balsa0 -j ACCEPT;")
     );
     let outward = format!("-A FORWARD -i balsa0 -j ACCEPT\n{reject}");
-    assert_eq!(check(&outward).unwrap().connections, "traffic from other hosts to pods");
+    assert_eq!(check(&outward).unwrap().connections, "traffic to node ports, traffic from other nodes");
     assert_eq!(check(&format!("-A FORWARD -o balsa0 -j ACCEPT\n{outward}")), None);
     assert_eq!(check("-P FORWARD DROP"), None, "the worker appends its rules");
     assert_eq!(check("-A FORWARD -p tcp --dport 25 -j REJECT"), None);
@@ -172,11 +176,20 @@ fn firewalld_needs_a_zone_and_a_policy_for_the_pods() {
         let objects = Vec::from_iter(rules.map(|statements| json!({"rule": {"chain": "f", "expr": statements}})));
         let table = nftables::parse(&json!({"nftables": objects}), "f");
         let filter = Filter { hook: Hook::Forward, family: "inet".into(), table, manager: Manager::Firewalld };
-        Firewall(vec![filter]).check_forwarding("eth0", false)
+        Firewall(vec![filter]).blocked_forwarding("eth0", &["eth0".into()].into(), false)
     };
     let remedy = check(vec![accepts("iifname", "docker0"), accepts("iifname", "balsa0")]).unwrap().remedy;
     assert!(
         remedy.contains("--policy=to-balsa --add-egress-zone=balsa") && remedy.ends_with("; firewall-cmd --reload")
     );
     assert_eq!(check(vec![accepts("iifname", "balsa0"), accepts("oifname", "balsa0")]), None);
+}
+
+#[test]
+fn a_closed_uplink_matters_only_if_other_nodes_are_routed_through_it() {
+    let rules = "-A FORWARD -m conntrack --ctstate DNAT -j ACCEPT\n-A FORWARD -i eth0 -j DROP";
+    let firewall = Firewall(vec![Filter::of_iptables(Hook::Forward, "ip", rules, "iptables")]);
+    let is_blocked = |routes: &str| firewall.blocked_forwarding("eth0", &peer_interfaces(routes), false).is_some();
+    let tunneled = "10.96.0.0/16 dev balsa0 scope link\n10.224.1.0/24 via 10.224.1.0 dev balsa-vxlan onlink";
+    assert_eq!(["", tunneled, "10.224.1.0/24 via 10.0.0.2 dev eth0"].map(is_blocked), [false, false, true]);
 }
