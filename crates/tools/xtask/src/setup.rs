@@ -357,9 +357,12 @@ const QUIETLY: &str = r#"
     file=$0/usr/sbin/policy-rc.d ours='exit 101 # balsa'
     links() { find "$0"/etc/systemd/system "$0"/etc/systemd/user "$0"/etc/rc?.d -type l 2>/dev/null; }
     before=$(links)
+    # Others can enable or mask a service meanwhile, so only those that are new count.
+    known=$(echo null; ls "$0"/lib/systemd/system "$0"/lib/systemd/user "$0"/etc/init.d 2>/dev/null)
     restore() {
         if grep -qsx "$ours" "$file"; then rm "$file"; fi
         links | grep -vxF -e "$before" | while read -r link; do
+            if echo "$known" | grep -qxF -e "$(basename "$(readlink "$link")")"; then continue; fi
             case $link in
                 # A K link marks an init script as disabled, so that an upgrade of its package does not enable it.
                 */rc?.d/S*) mv "$link" "${link%/*}/K${link##*/S}" ;;
@@ -395,15 +398,17 @@ mod tests {
     fn an_installation_enables_no_service_even_if_it_fails() {
         let dir = tempfile::tempdir().unwrap();
         let shell = |script: &str| output(Command::new("sh").args(["-ec", script]).current_dir(&dir), "").unwrap();
+        shell("mkdir -p lib/systemd/system; touch lib/systemd/system/old");
         shell("mkdir -p usr/sbin etc/rc2.d etc/systemd/system/a.wants; ln -s x etc/systemd/system/a.wants/ssh.service");
         let install = "test -x usr/sbin/policy-rc.d && ln -s x etc/systemd/system/a.wants/nginx.service && \
-                       ln -s x etc/systemd/system/redis.service && ln -s x etc/rc2.d/S01nginx; exit 3";
+                       ln -s x etc/systemd/system/redis.service && ln -s x etc/rc2.d/S01nginx; \
+                       ln -s /lib/systemd/system/old etc/systemd/system/old; exit 3";
         let mut command = Command::new("sh");
         command.args(["-c", QUIETLY]).arg(dir.path()).args(["sh", "-c", install]).current_dir(&dir);
         assert_eq!(command.status().unwrap().code(), Some(3));
         assert_eq!(
-            shell("find . ! -type d | sort"),
-            "./etc/rc2.d/K01nginx\n./etc/systemd/system/a.wants/ssh.service\n"
+            shell("find etc usr ! -type d | sort"),
+            "etc/rc2.d/K01nginx\netc/systemd/system/a.wants/ssh.service\netc/systemd/system/old\n"
         );
     }
 }
