@@ -568,6 +568,9 @@
 - ground: version
   reason: a variable can come from `fileKeyRef`
   matches: ['(EnvVarSource\.fileKeyRef|FileKeySelector\.).* \| (code: 422 != 20[01] |.*(fileKeyRef|valueFrom))']
+- ground: deliberate
+  reason: a bound claim has the condition `Unused`
+  matches: ['status\.conditions\.Unused: absent != "(True NoPodsUsingPVC|False PodUsingPVC)"$']
 - ground: version
   reason: mutating admission policies are served in `v1`
   matches:
